@@ -33,7 +33,7 @@ MAX_HOSTS_PER_FAMILY = 2
 
 
 class Endpoint(NamedTuple):
-    """An IP address and a port."""
+    """An IP address and a port. Unlike a `PeerAddress`, it does not say which peer listens there."""
 
     host: Annotated[str, msgspec.Meta(max_length=45)]
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
@@ -96,20 +96,27 @@ class PeerAddress:
 
     @property
     def endpoint(self) -> Endpoint:
-        """The host and port to dial."""
+        """The host and port to dial, which are the relay's if this is a relay address."""
         return Endpoint(self.host, self.port)
 
     async def resolve(self) -> list[Self]:
-        """Return this address with each IP address of its host. Raises like `resolve_host`."""
+        """Return one copy of this address for each IP address that its DNS name resolves to.
+
+        An address that already has an IP address is returned as it is. Raises PeerUnreachableError if the name is
+        unknown.
+        """
         return [replace(self, host=host) for host in await resolve_host(self.host)]
 
     @property
     def route(self) -> tuple[PeerId, str, PeerId | None]:
-        """The address without its port, which may change across restarts."""
+        """The peer ID, the host and the relay.
+
+        Addresses with the same route differ only in their port, as after a restart.
+        """
         return self.peer_id, self.host, self.relay
 
     def circuit_to(self, peer_id: PeerId) -> Self:
-        """Return the circuit address that reaches `peer_id` with this peer as the relay."""
+        """Return the address that reaches the peer `peer_id` through this address's peer, which acts as the relay."""
         return type(self)(self.host, self.port, peer_id, relay=self.peer_id)
 
 
@@ -137,7 +144,7 @@ def _parse_host(family: str, text: str) -> str:
 
 
 def is_name(host: str) -> bool:
-    """Return whether a host is a DNS name."""
+    """Return whether `host` is a lower-case DNS name, as opposed to an IP address."""
     return _DNS_NAME.fullmatch(host) is not None
 
 
@@ -163,14 +170,15 @@ async def resolve_host(host: str) -> list[str]:
 
 
 def is_loopback(host: str) -> bool:
-    """Return whether a name or an IP address stands for this machine."""
+    """Return whether `host` is "localhost" or a loopback IP address."""
     return host == "localhost" if is_name(host) else ip_address(host).is_loopback
 
 
 def is_routable(text: str) -> bool:
-    """Return whether untrusted text is an IP address that a peer on another machine can have.
+    """Return whether untrusted text is a unicast IP address that is neither loopback nor link-local.
 
-    Loopback and link-local addresses lead to services that trust their callers, such as a cloud's metadata server.
+    A node must not dial such local addresses at another peer's request. They lead to services that trust their callers,
+    such as a cloud's metadata server.
     """
     return is_unicast_ip(text) and not (ip_address(text).is_loopback or ip_address(text).is_link_local)
 
@@ -182,7 +190,11 @@ def is_public(text: str) -> bool:
 
 
 def local_hosts(bound: str) -> list[str]:
-    """Return the IP addresses of a socket bound to `bound`: those of all interfaces for 0.0.0.0 or ::, best first."""
+    """Return the IP addresses at which a socket that is bound to `bound` can be reached.
+
+    For 0.0.0.0 or ::, these are the addresses of all interfaces except link-local ones. Loopback addresses come last,
+    and otherwise IPv4 comes before IPv6, and public addresses before private ones.
+    """
     if not ip_address(bound).is_unspecified:
         return [bound]
     found = [
@@ -197,7 +209,10 @@ def local_hosts(bound: str) -> list[str]:
 
 
 def default_route_host() -> str:
-    """Return this machine's IPv4 address in its own network, or the loopback address if it has no network."""
+    """Return the IPv4 address from which this machine sends to the internet, which is a private one behind a router.
+
+    Without a default route, this is the address of any interface, or else 127.0.0.1.
+    """
     with socket.socket(type=socket.SOCK_DGRAM) as probe:
         # Connecting a UDP socket selects a route and sends nothing.
         if not probe.connect_ex(("192.0.2.1", 9)):
@@ -206,7 +221,10 @@ def default_route_host() -> str:
 
 
 def is_in_own_network(host: str) -> bool:
-    """Return whether a name or an IP address is an address in one of this machine's IPv4 networks, except loopback."""
+    """Return whether `host` is an IP address in the same IPv4 network as one of this machine's interfaces.
+
+    A DNS name, a loopback address and a link-local address never count.
+    """
     own = (each for interface in psutil.net_if_addrs().values() for each in interface if each.family == socket.AF_INET)
     networks = (ip_network(f"{each.address}/{each.netmask or 32}", strict=False) for each in own)
     return is_routable(host) and any(ip_address(host) in network for network in networks)
@@ -214,12 +232,12 @@ def is_in_own_network(host: str) -> bool:
 
 @lru_cache(maxsize=16)
 def is_dualstack(bound: str) -> bool:
-    """Return whether a socket bound to `bound` serves both address families."""
+    """Return whether a socket that is bound to the IP address `bound` serves both IPv4 and IPv6."""
     return bound == "::" and socket.has_dualstack_ipv6()
 
 
 def can_reach(bound: str, host: str) -> bool:
-    """Return whether a socket bound to `bound` can send to `host`."""
+    """Return whether a socket bound to the IP address `bound` supports the IP version of the address `host`."""
     return (":" in bound) == (":" in host) or is_dualstack(bound)
 
 
@@ -231,13 +249,16 @@ def unmap_ipv4(host: str) -> str:
 
 
 def map_ipv4(bound: str, host: str) -> str:
-    """Return `host` in the form required by a socket bound to `bound`."""
+    """Return the IP address `host` as a socket bound to `bound` needs it: IPv4-mapped, if that is an IPv6 socket."""
     return f"::ffff:{host}" if ":" in bound and ":" not in host else host
 
 
 @lru_cache(maxsize=4096)
 def is_unicast_ip(text: str) -> bool:
-    """Return whether untrusted text is a canonical unicast IP literal, not a name, group or scoped address."""
+    """Return whether untrusted text is an IP address of a single machine, written in its canonical form.
+
+    DNS names, multicast and unspecified addresses, IPv4-mapped addresses and addresses with a zone ID do not count.
+    """
     try:
         address = ip_address(text)
     except ValueError:

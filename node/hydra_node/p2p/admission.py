@@ -1,8 +1,9 @@
-"""Who may connect to the peers of a hosted network.
+"""Restricts the connections of a hosted network to the peers of its members.
 
-Every member has a key of its own, and the host publishes the list of these keys. In a handshake, each side shows a
-*pass*: a member's signature of its peer ID. A member can thus run peers with temporary keys, and a removal shuts all of
-them out. A pass is no secret, since only the holder of the peer's key can complete a handshake with it.
+A hosted network is a private one, whose *host* machine admits members by invitation. Every member has a key of its own,
+and the host publishes the list of these keys. In a handshake, each side shows a *pass*: a member's signature of that
+side's peer ID. A member can thus run peers with temporary keys, and removing the member shuts all of them out. A pass
+is no secret, since only the holder of the peer's key can complete a handshake with it.
 
 Checking at the host alone would not do. A former member knows the addresses of the others and the CIDs of their files.
 """
@@ -17,17 +18,17 @@ from hydra_node.p2p.identity import PUBLIC_KEY_SIZE, SIGNATURE_SIZE, Identity, P
 
 PASS_SIZE = PUBLIC_KEY_SIZE + SIGNATURE_SIZE
 MAX_MEMBERS = 256
-"""Few enough that a host has room for several peers of each."""
+"""The most members of a hosted network. It is low enough that the host has room for several peers of each member."""
 _DOMAIN = "pass/1"
 
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """A node's place in a hosted network.
+    """What a node needs to take part in a hosted network, which admits only invited members.
 
     Attributes:
-        host: The host's peer ID.
-        member: The key of the member that runs the node.
+        host: The peer ID of the machine that hosts the network.
+        member: The key pair of the member that runs the node.
         proxy: The HOST:PORT of the host's HTTPS proxy, or "" if it has none.
     """
 
@@ -36,12 +37,12 @@ class Membership:
     proxy: str = ""
 
     def pass_for(self, peer_id: PeerId) -> bytes:
-        """Return the pass with which a peer connects in this member's name."""
+        """Return the proof, shown in handshakes, that `peer_id` belongs to this member: its key and signature."""
         return self.member.public_key + self.member.sign(peer_id.encode(), domain=_DOMAIN)
 
 
 class MemberEntry(NamedTuple):
-    """What the host says about a member.
+    """One member in the list that a hosted network's host sends to all peers.
 
     Attributes:
         account: The member's checksummed address on the chain, if it has one.
@@ -53,10 +54,12 @@ class MemberEntry(NamedTuple):
 
 
 class MemberFilter:
-    """The current members, as far as this node knows them. Until it has heard from the host, it admits nobody else.
+    """A node's copy of a hosted network's member list, which decides which peers may connect to the node.
+
+    Until the first list has arrived from the network's host, only the host is admitted.
 
     Args:
-        membership: This node's own.
+        membership: The credentials of the member that runs this node.
         disconnect: Closes the connection to a peer whose member was removed.
     """
 
@@ -69,20 +72,30 @@ class MemberFilter:
         self._changed = asyncio.Event()
 
     def member_of(self, peer_id: PeerId) -> bytes | None:
-        """Return the key of the member that runs a connected peer."""
+        """Return the public key of the member that runs a connected peer, or None for the host or an unconnected peer."""
         return self._member_of.get(peer_id)
 
     def entry_of(self, peer_id: PeerId) -> MemberEntry | None:
-        """Return what the host says about the member that runs a connected peer."""
+        """Return the account and the rights of the member that runs a connected peer, or None if there is none."""
         return self.members.get(self._member_of.get(peer_id, b""))
 
     @property
     def own_entry(self) -> MemberEntry | None:
-        """What the host says about the member that runs this node."""
+        """The account and the rights of the member that runs this node, or None while the member list lacks it."""
         return self.members.get(self.membership.member.public_key)
 
     async def check(self, peer_id: PeerId, shown: bytes) -> None:
-        """Raise NotAdmittedError unless a peer is the host, or has `shown` a member's pass. Use it with a timeout."""
+        """Check during a handshake that a peer is the hosted network's host, or belongs to a current member.
+
+        This waits until the first member list has arrived, so call it under a timeout.
+
+        Args:
+            peer_id: The peer that is connecting.
+            shown: The peer's pass, as `Membership.pass_for` makes it.
+
+        Raises:
+            NotAdmittedError: The pass is invalid, or its member is not on the list.
+        """
         if peer_id == self.membership.host:
             return
         member, signature = shown[:PUBLIC_KEY_SIZE], shown[PUBLIC_KEY_SIZE:]
@@ -93,27 +106,29 @@ class MemberFilter:
             raise NotAdmittedError("this network admits only its members")
 
     def connected(self, peer_id: PeerId, shown: bytes) -> None:
-        """Remember the member of a peer that has passed `check`, for as long as it is connected."""
+        """Record which member runs a newly connected peer. `shown` is the pass that `check` has accepted."""
         if peer_id != self.membership.host:
             self._member_of[peer_id] = shown[:PUBLIC_KEY_SIZE]
 
     def disconnected(self, peer_id: PeerId) -> None:
+        """Forget which member runs a peer, because its connection has closed."""
         self._member_of.pop(peer_id, None)
 
     def update(self, members: Mapping[bytes, MemberEntry]) -> None:
-        """Replace the members, by key, and disconnect the peers of those who are no longer among them."""
+        """Replace the member list, which is keyed by public key, and disconnect the peers of removed members."""
         self.members = dict(members)
         self._is_known.set()
         for peer_id, member in list(self._member_of.items()):
             if member not in self.members:
                 self._disconnect(peer_id)
+        # A new event takes the old one's place, so that a waiter that comes later waits for the next change.
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
     async def next_update(self) -> None:
-        """Wait for the next call of `update`."""
+        """Wait until the member list is next replaced."""
         await self._changed.wait()
 
     async def wait_until_known(self) -> None:
-        """Wait for the first call of `update`."""
+        """Wait until this node has received its first member list."""
         await self._is_known.wait()

@@ -58,7 +58,7 @@ class WrongPeerError(HandshakeFailedError):
 
 
 class NotAdmittedError(HandshakeFailedError):
-    """The remote peer rejected this peer's connection."""
+    """One side refused the connection, because the other is no member of its hosted network or it has no room."""
 
 
 class PeerUnreachableError(PeerError):
@@ -70,7 +70,7 @@ class PeerDisconnectedError(PeerError):
 
 
 def redact_protocol(protocol: str) -> str:
-    """Return a protocol's name for errors and logs. What follows a `#` grants access, and is omitted."""
+    """Return a protocol's name as errors and logs may show it: without the secret that can follow a `#`."""
     return protocol.partition("#")[0]
 
 
@@ -79,7 +79,7 @@ class RequestTimeoutError(PeerError):
 
 
 class RemoteError(PeerError):
-    """The peer responded with an error. `name` is the remote exception's class name."""
+    """A peer answered a request with an error. The attribute `name` is the class name of the peer's exception."""
 
     def __init__(self, peer: str, protocol: str, name: str, text: str) -> None:
         super().__init__(f"peer {peer} refused a {redact_protocol(protocol)} request with {name}: {text}")
@@ -91,7 +91,7 @@ class UnknownProtocolError(PeerError):
 
 
 class PeerBusyError(PeerError):
-    """The per-peer limit on concurrent requests was exceeded."""
+    """A peer has sent more requests than its share allows, and should retry later."""
 
 
 class DirectoryBusyError(PeerError):
@@ -99,11 +99,11 @@ class DirectoryBusyError(PeerError):
 
 
 class NotRelayedError(PeerError):
-    """Relaying is disabled, or the relay is not connected to the destination."""
+    """A relay cannot forward traffic: it does not relay, is not connected to the destination, or the circuit closed."""
 
 
 class PortUnavailableError(PeerError):
-    """The address cannot be bound."""
+    """A node cannot listen on an IP address and port, for example because another process uses the port."""
 
     @classmethod
     def from_os_error(cls, error: OSError, kind: str, host: str, port: int) -> Self:
@@ -119,7 +119,7 @@ class PortUnavailableError(PeerError):
 
 
 def describe_error(error: OSError | PeerError) -> str:
-    """Describe an error without the details that differ between event loops and operating systems."""
+    """Return a short text for a network error, such as "connection refused", that is alike on all platforms."""
     if isinstance(error, PeerError):
         return str(error)
     if isinstance(error, ConnectionRefusedError):

@@ -1,4 +1,8 @@
-"""The services every participant runs: a peer, a block store, and a local Kubo RPC server that exposes both."""
+"""Starts what every participant runs: a peer, a block store, and a local Kubo RPC server that gives access to both.
+
+"Host" has libp2p's meaning here, a running peer with its services. It is unrelated to the machine that hosts a network
+for a group, which is the subject of `hydra_node.hosting`.
+"""
 
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
@@ -26,7 +30,7 @@ from hydra_node.p2p.transport.peerstore import PEERSTORE_FILE, read_addresses
 from hydra_node.system import filesystem
 
 API_FILE = "api"
-"""Owner-only file in the data directory that holds the Kubo RPC URL, with its secret, while the host runs."""
+"""The owner-only file in the data directory that holds the Kubo RPC URL, with its password, while the node runs."""
 ADDRESS_FILE = "address"
 KEY_FILE = "peer.key"
 MAX_SAVED_PEERS = 16  # from which a guest bootstraps
@@ -34,7 +38,9 @@ MAX_SAVED_PEERS = 16  # from which a guest bootstraps
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """A running IPFS node that provides its pinned content to peers and fetches missing blocks from them.
+    """A running IPFS node, which provides its pinned content to peers and fetches missing blocks from them.
+
+    Every participant has one. The name is libp2p's term, and does not mean the host of a hosted network.
 
     Attributes:
         directory: Data directory.
@@ -43,9 +49,9 @@ class Host:
         store: Local block store.
         exchange: Block exchange with other peers.
         ipfs: Synchronous client of the Kubo RPC server. From asyncio code, call it with `asyncio.to_thread`.
-        api: URL of the Kubo RPC server. It includes the server's secret, so never print it.
+        api: URL of the Kubo RPC server. It includes the server's password, so never print it.
         address: Address that other peers can dial.
-        reader: Downloads whole files from the same sources. Unlike a pin through `ipfs`, a download can be canceled.
+        reader: Downloads whole files from peers. Unlike a pin through `ipfs`, such a download can be canceled.
     """
 
     directory: Path
@@ -60,7 +66,7 @@ class Host:
 
     @property
     def peer_id(self) -> PeerId:
-        """This host's peer ID."""
+        """The ID by which other peers know this node."""
         return self.identity.peer_id
 
     async def fetch(self, *cids: Cid, timeout: float | None = None) -> None:
@@ -81,15 +87,16 @@ class Host:
         read_quota: Callable[[], int | None] = lambda: None,
         options: PeerOptions | None = None,
     ) -> AsyncIterator[Self]:
-        """Run a host for the duration of an `async with` block.
+        """Run an IPFS node for the duration of an `async with` block.
 
         Args:
-            directory: Data directory for the key, the peer store and blocks.
-            listen: `HOST:PORT`; port 0 picks a free one. The default is reachable by the bootstrap or saved peers.
+            directory: Data directory for the key, the known peers and the blocks.
+            listen: `HOST:PORT`; port 0 picks a free one. The default is loopback, unless a known peer is remote.
             bootstrap: Multiaddrs of bootstrap peers, which may still be offline.
             identity: The peer key. Default: the directory's key file, which is created if necessary.
-            guest: Share the block store with the directory's node, which may be running, under a temporary peer key.
-                A guest also bootstraps from that node and its peers, and leaves the store's maintenance to it.
+            guest: Run under a temporary peer key, and share the block store with the directory's regular node, which
+                may be running in another process. A guest also bootstraps from that node and its peers, and leaves it
+                to that node to announce, repair and clean the store.
             upload_limit: Total block upload rate in bytes per second, or None for unlimited.
             read_quota: Returns the block store's current quota in bytes, or None for unlimited.
             options: How the node presents itself to peers.
@@ -139,9 +146,13 @@ class Host:
 
 
 def lock_directory(directory: Path, *, label: str) -> contextlib.AbstractContextManager[object]:
-    """Lock a data directory, because two processes that share a key would receive each other's traffic.
+    """Lock a node's data directory, and return a context manager that unlocks it.
 
-    Raises DirectoryBusyError, whose remedy refers to the directory as `label` (for example, a CLI option).
+    Two processes that share a peer key would receive each other's traffic.
+
+    Raises:
+        DirectoryBusyError: Another process holds the lock. The remedy calls the directory `label`, such as
+            "--data-dir".
     """
     try:
         return FileLock(directory / "running", thread_local=False).acquire(timeout=0)
@@ -170,7 +181,10 @@ def _known_peers(directory: Path) -> list[PeerAddress]:
 
 
 def bootstrap_hosts(entries: Iterable[PeerAddress], state_dir: Path | None) -> list[str]:
-    """Return the hosts of the bootstrap peers or, if there are none, of the peers saved by the last run."""
+    """Return the IP addresses or DNS names of the peers through which a node will join the network.
+
+    These are the bootstrap peers in `entries` or, if there are none, the peers that the last run saved in `state_dir`.
+    """
     own = [entry.host for entry in entries]
     if own or state_dir is None:
         return own
@@ -179,7 +193,10 @@ def bootstrap_hosts(entries: Iterable[PeerAddress], state_dir: Path | None) -> l
 
 
 def default_listen_address(others: Iterable[str]) -> str:
-    """Return a listen address reachable from the given hosts: loopback, unless one of them is remote."""
+    """Return the HOST:PORT on which to listen so that peers at the IP addresses or names in `others` can connect.
+
+    That is loopback if all of them are on this machine, and otherwise all interfaces. The port is 0, for any free one.
+    """
     hosts = list(others)
     if all(map(is_loopback, hosts)):
         return "[::1]:0" if set(hosts) == {"::1"} else "127.0.0.1:0"

@@ -66,7 +66,10 @@ def _with_domain(domain: str, message: bytes) -> bytes:
 
 
 def verify(peer_id: str, message: bytes, signature: bytes, *, domain: str = "message") -> bool:
-    """Return whether `peer_id` signed `message` in `domain`. Malformed input returns False."""
+    """Return whether `signature` is the peer's signature of `message`. Malformed input returns False.
+
+    `domain` names the signature's purpose, and must equal the one that was passed to `Identity.sign`.
+    """
     try:
         # libsodium is twice as fast as OpenSSL here, and rejects weak keys whose signatures match many messages.
         VerifyKey(public_key_of(peer_id)).verify(_with_domain(domain, message), signature)
@@ -76,7 +79,7 @@ def verify(peer_id: str, message: bytes, signature: bytes, *, domain: str = "mes
 
 
 class Identity:
-    """A peer's Ed25519 key pair. The private key is exposed only to the TLS layer and the key file.
+    """A peer's Ed25519 key pair, with which it signs messages and authenticates its connections.
 
     Attributes:
         public_key: Raw 32-byte public key.
@@ -165,5 +168,5 @@ class Identity:
         return self._key.sign(_with_domain(domain, message))
 
     def private_key(self) -> Ed25519PrivateKey:
-        """Return the private key, for the TLS certificate."""
+        """Return the private key, for uses other than `sign`, such as a TLS certificate."""
         return self._key

@@ -21,7 +21,10 @@ _T = TypeVar("_T")
 
 
 class TaskOwner:
-    """Starts tasks and stops them all in `close`."""
+    """A group of background asyncio tasks whose failures are logged instead of raised.
+
+    `close`, or the end of an `async with` block, cancels the tasks that still run.
+    """
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
@@ -33,8 +36,9 @@ class TaskOwner:
         await self.close()
 
     def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run `work` until it finishes or the owner closes."""
+        """Run the coroutine `work` as a background task, until it finishes or this group is closed."""
         task = asyncio.get_running_loop().create_task(work)
+        # The event loop holds only a weak reference, so a task that nothing else refers to could be collected.
         self._tasks.add(task)
         task.add_done_callback(self._on_done)
         return task
@@ -58,7 +62,11 @@ async def cancel_all(tasks: Iterable[asyncio.Task[Any]]) -> None:
 
 
 async def race(*work: Coroutine[Any, Any, _T]) -> _T:
-    """Return the first result, after canceling the rest in order, so that later tasks outlive earlier ones."""
+    """Run coroutines concurrently, and return the result or raise the error of the first one that ends.
+
+    The others are canceled and awaited one by one, in the order of the arguments. A coroutine can therefore rely on
+    those after it while it cleans up.
+    """
     tasks = [asyncio.create_task(each) for each in work]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -71,7 +79,10 @@ async def race(*work: Coroutine[Any, Any, _T]) -> _T:
 
 @contextlib.asynccontextmanager
 async def in_background(*work: Coroutine[Any, Any, None]) -> AsyncIterator[list[asyncio.Task[None]]]:
-    """Run tasks while the context is active. The first failure stops the body and is raised, without a group."""
+    """Run coroutines as tasks for the duration of an `async with` block, and cancel them at its end.
+
+    If a task fails, the block is canceled and the task's error is raised as it is, not inside an ExceptionGroup.
+    """
     try:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(each) for each in work]

@@ -51,7 +51,7 @@ class ByteSource(Protocol):
 
 
 class EncryptingWriter:
-    """The counterpart of `DecryptingReader`, which writes like a blocking socket."""
+    """Encrypts data with AES-GCM, in segments, and sends it on a blocking socket. `DecryptingReader` reads it."""
 
     def __init__(self, connection: socket.socket, key: bytes) -> None:
         self._connection = connection
@@ -72,7 +72,10 @@ class EncryptingWriter:
 
 
 class DecryptingReader:
-    """A `ByteSource` that decrypts directly into the caller's buffer whenever a segment fits."""
+    """Reads, authenticates and decrypts what an `EncryptingWriter` has sent, with the interface of a blocking socket.
+
+    A segment that fits into the caller's buffer is decrypted directly into it, which saves a copy.
+    """
 
     def __init__(self, connection: ByteSource, key: bytes) -> None:
         self._connection = connection
@@ -115,7 +118,10 @@ class DecryptingReader:
 
 
 def read_exactly(source: ByteSource, view: memoryview) -> None:
-    """Read until `view` is full. Raises PeerDisconnectedError."""
+    """Read from a blocking socket until the buffer `view` is full.
+
+    Raises PeerDisconnectedError if the data ends first.
+    """
     while view:
         try:
             count = source.recv_into(view)
@@ -142,9 +148,16 @@ _MAX_UNSENT = 128 * 1024
 
 
 class Ticket(msgspec.Struct, frozen=True, array_like=True):
-    """A single-use credential for a bulk connection, issued over the authenticated control connection.
+    """A single-use credential with which a peer opens a bulk connection, a dedicated socket for large payloads.
 
-    Only the two peers know the secret. `plain` connections are unencrypted.
+    The receiver issues it over the two peers' ordinary connection, which is authenticated, so only they know the
+    secret.
+
+    Attributes:
+        port: The receiver's TCP port for bulk connections.
+        number: Identifies the ticket. The sender presents it in the clear.
+        secret: Both proofs of identity and the encryption key are derived from it.
+        plain: Whether the connection is unencrypted.
     """
 
     port: Annotated[int, msgspec.Meta(ge=1, lt=65536)]
@@ -153,7 +166,7 @@ class Ticket(msgspec.Struct, frozen=True, array_like=True):
     plain: bool
 
     def bind(self, sender: PeerId, receiver: PeerId) -> "Ticket":
-        """Bind the ticket to both peer IDs, so that it is useless if forwarded to a third peer."""
+        """Return a copy whose secret also depends on both peer IDs, so that it is useless to any third peer."""
         secret = hmac.digest(self.secret, f"{sender} {receiver}".encode(), "sha256")
         return msgspec.structs.replace(self, secret=secret)
 
@@ -163,11 +176,15 @@ class Ticket(msgspec.Struct, frozen=True, array_like=True):
 
 
 def new_ticket(port: int, *, plain: bool) -> Ticket:
+    """Return a random single-use credential for a bulk connection to this machine's `port`, unencrypted if `plain`."""
     return Ticket(port, secrets.token_bytes(NUMBER_SIZE), secrets.token_bytes(KEY_SIZE), plain)
 
 
 def stream(header: bytes, *payload: Buffer) -> Iterator[Buffer]:
-    """Yield a message's wire encoding in chunks of at most 1 MiB."""
+    """Yield the bytes that represent one message on a bulk connection: its lengths and header, then its payload.
+
+    The payload buffers are yielded as views of at most 1 MiB, without being copied.
+    """
     views = [memoryview(buffer).cast("B") for buffer in payload]
     yield _LENGTHS.pack(len(header), sum(map(len, views))) + header
     for view in views:
@@ -176,7 +193,7 @@ def stream(header: bytes, *payload: Buffer) -> Iterator[Buffer]:
 
 
 class BulkSender:
-    """The sending end of a bulk connection. Only `close` is thread-safe."""
+    """The sending end of a dedicated TCP connection for large payloads. It blocks, and only `close` is thread-safe."""
 
     def __init__(self, connection: socket.socket, ticket: Ticket) -> None:
         self._socket = connection
@@ -184,7 +201,19 @@ class BulkSender:
 
     @classmethod
     def dial(cls, host: str, ticket: Ticket, timeout: float, connect_timeout: float = math.inf) -> "BulkSender":
-        """Connect to the ticket's issuer. Raises OSError, PeerDisconnectedError or WrongPeerError."""
+        """Connect to the peer that issued `ticket`, and check that both ends know the ticket's secret.
+
+        Args:
+            host: The peer's IP address.
+            ticket: The credential, already bound to both peer IDs.
+            timeout: Seconds to wait for the peer's proof.
+            connect_timeout: Seconds to wait for the TCP connection, if less than `timeout`.
+
+        Raises:
+            OSError: The port is unreachable.
+            PeerDisconnectedError: The other end did not accept the ticket.
+            WrongPeerError: The other end does not know the ticket's secret.
+        """
         connection = socket.create_connection((host, ticket.port), min(timeout, connect_timeout))
         try:
             _prepare(connection)
@@ -202,7 +231,7 @@ class BulkSender:
         return cls(connection, ticket)
 
     def send(self, chunks: Iterable[Buffer]) -> None:
-        """Block until the kernel has accepted these chunks of a `stream`. Raises OSError on disconnect."""
+        """Send chunks that the function `stream` has yielded, and block until the kernel has them. Raises OSError."""
         for chunk in chunks:
             self._writer.sendall(chunk)
 
@@ -214,7 +243,12 @@ class BulkSender:
 
 
 class InboundPayload:
-    """An inbound payload of `size` bytes, read sequentially into caller-provided buffers."""
+    """The payload of a message that is arriving on a bulk connection. The receiver reads it into buffers of its own.
+
+    Attributes:
+        size: The payload's length in bytes, as the sender has declared it.
+        left: The bytes that have not been read yet.
+    """
 
     def __init__(self, source: ByteSource, size: int) -> None:
         self._source = source
@@ -247,7 +281,11 @@ Reader = Callable[[PeerId, bytes, InboundPayload], None]
 
 
 class BulkReceiver:
-    """The receiving end of an authenticated bulk connection. A fallback stream has no `ticket`."""
+    """The receiving end of a dedicated connection for large payloads. A thread of its own calls `run`.
+
+    `ticket` provides the decryption key. It is None if the bytes came over the peers' ordinary connection, whose TLS
+    has already protected them.
+    """
 
     def __init__(self, connection: socket.socket, ticket: Ticket | None) -> None:
         self._socket = connection
@@ -256,7 +294,11 @@ class BulkReceiver:
             self._source = DecryptingReader(connection, ticket.derive_key(b"payloads"))
 
     def run(self, peer: PeerId, reader: Reader) -> None:
-        """Pass each message to `reader` until the sender disconnects. The reader's exceptions propagate."""
+        """Call `reader` with each message that `peer` sends, until the connection ends. Blocking.
+
+        This always ends with an exception: PeerDisconnectedError, an error about invalid data, or one that `reader`
+        raises.
+        """
         while True:
             header_size, size = _LENGTHS.unpack(_read(self._source, _LENGTHS.size))
             if header_size > MAX_HEADER or size > MAX_PAYLOAD:

@@ -1,12 +1,12 @@
-"""Transfer of large payloads over dedicated connections or, failing that, over the control connection.
+"""Sends large payloads over dedicated *bulk* connections or, failing that, over the peers' ordinary connection.
 
     async with BulkTransport(node, "gradients/1", reader) as bulk:
         await bulk.send(peer, header, payload)
 
 `reader(sender, header, payload)` runs on one thread per sender and reads directly into the destination buffer. The
-sender requests a ticket over the authenticated control connection and dials, and both ends prove that they know the
-ticket's secret. If the bulk port is unreachable, as behind a home router, payloads use the control connection, for
-which `nat` has found a direct path.
+sender requests a ticket over the ordinary, authenticated *control* connection and dials, and both ends prove that they
+know the ticket's secret. If the bulk port is unreachable, as behind a home router, payloads use the control connection,
+for which `nat` has found a direct path.
 
 This fallback sends a payload in chunks, which form the same byte stream as a bulk connection (see `stream`). The
 receiver feeds them into a socket pair, which a thread reads like any other bulk connection. Each chunk is acknowledged,
@@ -83,7 +83,15 @@ class _InboundStream:
 
 
 class BulkFallback:
-    """Sender and receiver of fallback streams. `receive(sender, socket)` starts a reader thread for a new stream."""
+    """Sends and receives large payloads in chunks over a peer's ordinary connection, if no dedicated one can be opened.
+
+    Args:
+        node: The local peer.
+        protocol: The protocol ID of the chunks.
+        receive: Called with a sender and a socket when that sender begins a stream of chunks. It must start a thread
+            that reads the reassembled bytes from the socket.
+        uploads: Limits the rate of sending.
+    """
 
     def __init__(
         self, node: PeerNode, protocol: str, receive: Callable[[PeerId, socket.socket], None], uploads: UploadScheduler
@@ -143,13 +151,13 @@ class BulkFallback:
         self._receive(peer, far)
 
     def disconnected(self, peer: PeerId) -> None:
-        """Discard the peer's streams in both directions."""
+        """Discard the half-sent and half-received payloads of a peer whose connection has closed."""
         self._next.pop(peer, None)
         self._chunk_sizes.pop(peer, None)
         self._end(peer)
 
     def close(self) -> None:
-        """Abort inbound streams and reject new ones."""
+        """Abort the payloads that are arriving, and stop handling requests with further chunks."""
         self._unregister()
         for peer in list(self._inbound):
             self._end(peer)
@@ -174,7 +182,7 @@ def _take(buffers: deque[Buffer], size: int) -> bytes:
 
 DIAL_TIMEOUT = 3.0
 CONNECT_SLACK = 0.1
-"""A TCP connect may take this many seconds beyond twice the ticket's round trip. A NAT drops it silently."""
+"""Seconds that a TCP connect may take beyond two round trips. A home router drops it silently, so waiting is futile."""
 TICKET_TIMEOUT = 10.0
 MAX_TICKETS = 256
 REDIAL_DELAY = 300.0
@@ -199,7 +207,18 @@ class _Channel:
 
 
 class BulkTransport:
-    """The bulk connections of one protocol on one node. It runs for the duration of an `async with` block."""
+    """Sends and receives large payloads, such as gradients, on dedicated connections that threads serve.
+
+    It runs for the duration of an `async with` block.
+
+    Args:
+        node: The local peer.
+        protocol: The protocol ID, which both sides must use.
+        reader: Called with the sender, the header and the payload of each message, on a thread for that sender.
+        encrypted: Encryption is off only if both sides pass False, which is meant for trusted private networks.
+        uploads: Limits the rate of sending. Default: no limit.
+        is_banned: Tells whether a peer's connections are to be closed unread.
+    """
 
     def __init__(
         self,
@@ -277,6 +296,7 @@ class BulkTransport:
                 rtt = asyncio.get_running_loop().time() - now
                 try:
                     channel.sender = await self._dial(peer, ticket, channel, 2 * rtt + CONNECT_SLACK)
+                    # The peer has disconnected during the dial, so nothing else would close the new socket.
                     if self._channels.get(peer) is not channel:
                         channel.sender.close()
                 except RuntimeError as error:
@@ -340,6 +360,7 @@ class BulkTransport:
             number, proof = presented[:NUMBER_SIZE], presented[NUMBER_SIZE:]
             if number not in self._tickets:
                 raise HandshakeFailedError("bulk connection presented an unknown ticket")
+            # The ticket is used up before its proof is checked, so nobody gets a second guess.
             peer, ticket = self._tickets.pop(number)
             if not secrets.compare_digest(proof, ticket.derive_key(b"sender")):
                 raise HandshakeFailedError("bulk connection presented an invalid ticket proof")

@@ -1,9 +1,9 @@
-"""DHT wire messages: typed, size-limited, one per datagram.
+"""The wire messages of the DHT. Each is typed, limited in size, and fills one datagram.
 
-    request     Ping, StoreRequest, FindRequest     carries a random 8-byte tag
-    response    Response              echoes the tag
-    response    Signed(Response)      the same, signed with the key that the node ID is derived from
-    response    Retry                 demands an address validation cookie, see `rate_limit`
+    request     Ping, StoreRequest, FindRequest    carries a random 8-byte tag
+    response    Response                           echoes the tag
+    response    Signed(Response)                   the same, signed with the key that the node ID is derived from
+    response    Retry                              demands an address validation cookie, see `rate_limit`
 
 The first request to an address asks for a signature (`prove`). After that the tag, which only that address has seen,
 authenticates responses. Requests are unsigned because nothing in them is trusted: records carry their publisher's
@@ -39,7 +39,7 @@ CLIENT_ID = bytes(ID_SIZE)
 
 
 class Contact(msgspec.Struct, frozen=True, array_like=True):
-    """A DHT node and its UDP address; `node_id` has 20 bytes."""
+    """A node of the DHT as other nodes know it: its 20-byte Kademlia ID, its IP address and its UDP port."""
 
     node_id: Id
     host: Annotated[str, msgspec.Meta(max_length=45)]
@@ -50,12 +50,12 @@ class Contact(msgspec.Struct, frozen=True, array_like=True):
         return self.host, self.port
 
     def distance(self, target: bytes) -> int:
-        """Return the XOR distance to `target`."""
+        """Return Kademlia's XOR distance between this node's ID and `target`, which is a node ID or a hashed key."""
         return int.from_bytes(self.node_id) ^ int.from_bytes(target)
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.ping"):
-    """Kademlia PING."""
+    """A DHT request that asks whether a node is alive. With `prove`, the response must be signed."""
 
     tag: Tag
     sender: Id
@@ -63,7 +63,7 @@ class Ping(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.ping"):
 
 
 class StoreRequest(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.store"):
-    """Kademlia STORE. With `nodes`, also requests the contacts closest to the record."""
+    """A DHT request to store an encoded record. With `nodes`, it also asks for the known nodes closest to its key."""
 
     tag: Tag
     sender: Id
@@ -74,7 +74,11 @@ class StoreRequest(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.sto
 
 
 class FindRequest(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.find"):
-    """Kademlia FIND_NODE or, with `records`, FIND_VALUE for the publishers that sort after `after`."""
+    """A DHT request for the known nodes closest to `target` and, with `records`, for the records stored there.
+
+    These are Kademlia's FIND_NODE and FIND_VALUE. Records come in pages, ordered by publisher, and `after` is the last
+    publisher of the previous page.
+    """
 
     tag: Tag
     sender: Id
@@ -86,7 +90,7 @@ class FindRequest(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.find
 
 
 class Retry(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.retry"):
-    """An instruction to resend the request with this cookie, which validates the source address."""
+    """A DHT response that asks to resend the request with this cookie, to prove that its source is not forged."""
 
     tag: Tag
     cookie: Cookie
@@ -101,7 +105,16 @@ class Signed(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.signed"):
 
 
 class Response(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.answer"):
-    """The response to any request. If `more` is set, request the next page after the last record's publisher."""
+    """A DHT node's response to any request.
+
+    Attributes:
+        tag: The random tag of the request.
+        sender: The responder's node ID.
+        stored: Whether the record of a `StoreRequest` was accepted.
+        nodes: The nodes that the responder knows closest to the target.
+        records: One page of the encoded records at the target.
+        more: Whether further pages follow after the last record's publisher.
+    """
 
     tag: Tag
     sender: Id
@@ -125,7 +138,7 @@ def node_id_of(peer_id: PeerId) -> bytes:
 
 
 def decode(data: bytes) -> Datagram:
-    """Decode a datagram. Raises InvalidDatagramError."""
+    """Decode a datagram of the DHT into a request or a response. Raises InvalidDatagramError."""
     if len(data) > MAX_DATAGRAM:
         raise InvalidDatagramError(f"datagram too large: {len(data)} bytes", expected=f"at most {MAX_DATAGRAM}")
     try:
@@ -135,17 +148,24 @@ def decode(data: bytes) -> Datagram:
 
 
 def sign(identity: Identity, response: Response) -> Signed:
+    """Sign a DHT response, which proves that its sender owns the node ID that it names."""
     content = encode(response)
     return Signed(identity.public_key, identity.sign(content, domain=DOMAIN), content)
 
 
 def verify_response(signed: Signed, pending: Container[bytes]) -> Response:
-    """Unwrap a response. Raises InvalidDatagramError unless its tag is in `pending` and its sender signed it."""
+    """Check the signature of a DHT response, and return the response inside.
+
+    Raises:
+        InvalidDatagramError: The response is malformed, its tag is not among those of the `pending` requests, or it was
+            not signed by the owner of the node ID that it names.
+    """
     try:
         peer_id = peer_id_of(signed.key)
         response = _response.decode(signed.content)
     except (InvalidPeerIdError, msgspec.DecodeError, RecursionError) as error:
         raise InvalidDatagramError(f"malformed response: {error}") from error
+    # This cheap check comes first, so that a flood of unsolicited responses costs no signature verifications.
     if response.tag not in pending:
         raise InvalidDatagramError("unsolicited response")
     own = response.sender == node_id_of(peer_id)

@@ -28,7 +28,16 @@ MAX_RECORDS = 65536
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
-    """A signed value. `expires` is Unix time in seconds; `publisher` is a peer ID."""
+    """A value in the DHT, signed by its publisher.
+
+    Attributes:
+        key: The name under which the value is found.
+        value: At most 4,095 bytes.
+        publisher: The peer ID of the signer.
+        sequence: Of two records with the same key and publisher, the one with the higher number wins.
+        expires: The Unix time, in seconds, from which the record is invalid.
+        signature: The publisher's signature of all other fields.
+    """
 
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=MAX_KEY)]
     value: Annotated[bytes, msgspec.Meta(max_length=MAX_VALUE)]
@@ -39,11 +48,12 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def peer_id(self) -> PeerId:
-        """The publisher, unvalidated until `check` has passed."""
+        """The publisher's peer ID. It cannot be trusted until the function `check` has accepted the record."""
         return PeerId(self.publisher)
 
     @property
     def location(self) -> bytes:
+        """The hash of the record's key. The DHT nodes whose IDs are closest to it store the record."""
         return location_of(self.key)
 
 
@@ -51,7 +61,7 @@ _decoder = msgspec.msgpack.Decoder(Record)
 
 
 def location_of(key: str) -> bytes:
-    """Hash a key to its 20-byte location in the node ID space."""
+    """Return the 20-byte hash of a DHT key. The nodes whose IDs are closest to it store the key's records."""
     return hashlib.sha256(b"hydra-dht-key:" + key.encode()).digest()[:KEY_SIZE]
 
 
@@ -60,7 +70,11 @@ def _statement(key: str, value: bytes, publisher: str, sequence: int, expires: i
 
 
 def make_record(identity: Identity, key: str, value: bytes, *, sequence: int, expires: int) -> Record:
-    """Sign a value. Raises InvalidDhtRecordError if it is too large or the key belongs to another peer."""
+    """Return a DHT record, signed by `identity`, that holds `value` under `key` until the Unix time `expires`.
+
+    Raises:
+        InvalidDhtRecordError: The key or the value is too long, or the key is reserved for another peer.
+    """
     if len(value) > MAX_VALUE:
         raise InvalidDhtRecordError(f"DHT value too large: {len(value)} bytes", expected=f"at most {MAX_VALUE}")
     if not 0 < len(key) <= MAX_KEY:
@@ -83,7 +97,12 @@ def decode(data: bytes) -> Record:
 
 
 def check(record: Record, location: bytes, now: float) -> None:
-    """Raise InvalidDhtRecordError unless the record is valid at Unix time `now` and belongs at `location`."""
+    """Check a DHT record's key, expiry and signature.
+
+    Raises:
+        InvalidDhtRecordError: The record's key does not hash to `location`, the record has expired at the Unix time
+            `now` or lasts too long, or it is not signed by a publisher that may write this key.
+    """
     if record.location != location:
         raise InvalidDhtRecordError("DHT record belongs to another key")
     if record.expires <= now:
@@ -109,11 +128,12 @@ class _Entry(NamedTuple):
 
 
 class RecordStore:
-    """Valid records by key and publisher. An invalid, expired or older record never replaces a valid one.
+    """The DHT records that one node holds in memory, by hashed key (*location*) and publisher.
 
-    At MAX_PUBLISHERS per key or MAX_RECORDS in total, a new record evicts one from the subnet that stored the most, if
-    that subnet has more than the sender's. A flood can thus neither evict nor lock out others. This node's own records
-    have no subnet (see `rate_limit.subnet_of`), and are never evicted. Callers pass Unix time.
+    An invalid, expired or older record never replaces a valid one. At MAX_PUBLISHERS per key or MAX_RECORDS in total, a
+    new record evicts one from the subnet that stored the most, if that subnet has more than the sender's. A flood can
+    thus neither evict nor lock out others. This node's own records have no subnet (see `rate_limit.subnet_of`), and are
+    never evicted. Callers pass Unix time.
     """
 
     def __init__(self) -> None:
@@ -124,7 +144,10 @@ class RecordStore:
         return sum(map(len, self._by_subnet.values()))
 
     def put(self, location: bytes, record: Record, now: float, subnet: str = "") -> bool:
-        """Store a valid record. Return False if it is stale or the store is full. Raises InvalidDhtRecordError."""
+        """Validate a record that a node in `subnet` has sent, store it, and return whether the store now holds it.
+
+        The result is False if a newer record is held, or there is no room. Raises InvalidDhtRecordError.
+        """
         entry = self._record(location, record.peer_id)
         if entry == record:
             return entry.expires > now
@@ -143,15 +166,16 @@ class RecordStore:
         return True
 
     def get(self, location: bytes, now: float) -> list[Record]:
-        """Return the unexpired records at a location, ordered by publisher."""
+        """Return the records under a hashed key that have not expired at the Unix time `now`, ordered by publisher."""
         entry = self._keys.get(location, {})
         return [entry[peer].record for peer in sorted(entry) if entry[peer].record.expires > now]
 
     def locations(self) -> Iterator[bytes]:
-        """Iterate over a snapshot of the locations that have records."""
+        """Iterate over the hashed keys that have records. The store may be changed meanwhile."""
         return iter(list(self._keys))
 
     def drop(self, location: bytes, publisher: PeerId) -> None:
+        """Remove one publisher's record under a hashed key, if there is one."""
         entry = self._keys.get(location, {}).pop(publisher, None)
         if entry is None:
             return
@@ -193,7 +217,7 @@ class RecordStore:
 
 
 def newest(records: Iterable[Record]) -> list[Record]:
-    """Return each publisher's highest-sequence record, latest expiry first."""
+    """Keep only the latest version of each publisher's DHT record, and return those, latest expiry first."""
     best: dict[str, Record] = {}
     for record in records:
         entry = best.get(record.publisher)

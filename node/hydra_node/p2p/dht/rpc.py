@@ -50,10 +50,12 @@ MAX_SUSPECTS = 4096
 
 
 class RoutingTable:
-    """Contacts by XOR distance, and recently unresponsive addresses. `now` returns the time in seconds.
+    """Kademlia's routing table: the DHT nodes that this node knows, and the addresses that recently did not respond.
 
-    `pinger.call_ping(node)` probes the oldest node of a full bucket. An unresponsive address is excluded from lookups
-    for COOLDOWN_SECONDS.
+    Args:
+        node_id: This node's 20-byte ID.
+        pinger: Its method `call_ping(node)` probes the oldest node of a full bucket.
+        now: Returns the time in seconds.
     """
 
     def __init__(self, node_id: bytes, pinger: object, now: Callable[[], float]) -> None:
@@ -72,14 +74,21 @@ class RoutingTable:
         return [self._by_id[distance ^ target_id] for distance in distances[:count]]
 
     def covers(self, target: bytes, count: int) -> bool:
-        """Return whether the `count` nodes closest to `target` are probably known, because its bucket is not full."""
+        """Return whether the table probably holds the `count` nodes of the whole network that are closest to `target`.
+
+        That is so if the target's bucket is not full, since no node has then been left out for lack of room.
+        """
         return len(self._contacts) >= count and len(self._bucket(Node(target)).nodes) < K
 
     def at(self, address: Address) -> Contact | None:
+        """Return the known node at an IP address and port, or None."""
         return self._contacts.get(address)
 
     def touch(self, contact: Contact) -> bool:
-        """Return whether a node is known at its address and, if so, clear any suspicion of it."""
+        """Return whether the table already has this node at this address.
+
+        If so, it no longer counts as unresponsive.
+        """
         bucket = self._bucket(Node(contact.node_id))
         known = bucket.nodes.get(contact.node_id) or bucket.replacement_nodes.get(contact.node_id)
         if known is None or (known.ip, known.port) != contact.address:
@@ -88,7 +97,10 @@ class RoutingTable:
         return True
 
     def add(self, contact: Contact) -> bool:
-        """Add a node that has just responded, and return whether it is new."""
+        """Add a node that has just responded, unless its subnet has too many already.
+
+        Return whether it is a new one.
+        """
         self._suspects.pop(contact.address, None)
         if self.touch(contact):
             return False
@@ -102,7 +114,7 @@ class RoutingTable:
         return not moved
 
     def remove(self, address: Address) -> None:
-        """Remove and suspect the node at an unresponsive address."""
+        """Remove the node at an address that does not respond, and exclude the address from lookups for a while."""
         self.suspect(address)
         self._vacate(address)
 
@@ -111,7 +123,7 @@ class RoutingTable:
         self._suspects[address] = None
 
     def responsive(self, contacts: list[Contact]) -> list[Contact]:
-        """Return the contacts that are not currently suspected."""
+        """Return the given contacts, without those whose addresses have recently failed to respond."""
         return [contact for contact in contacts if contact.address not in self._suspects]
 
     def _bucket(self, node: Node) -> KBucket:
@@ -141,6 +153,7 @@ class RoutingTable:
 
 
 RECORDS_BUDGET = 6144
+"""The most bytes of records in one response, which leaves room for its contacts and its signature."""
 REQUEST_SECONDS = 2.0
 MAX_PENDING = 1024
 MAX_ATTEMPTS = 3
@@ -159,7 +172,13 @@ class _PendingRequest:
 
 
 class DhtProtocol(asyncio.DatagramProtocol):
-    """DHT RPC client and server. `clock` returns Unix time."""
+    """Sends single requests to other DHT nodes and answers theirs, and updates the routing table as they respond.
+
+    Args:
+        identity: Signs this node's responses.
+        storage: The records that this node holds for others.
+        clock: Returns the Unix time.
+    """
 
     def __init__(self, identity: Identity, storage: RecordStore, clock: Callable[[], float]) -> None:
         self.node_id = messages.node_id_of(identity.peer_id)
@@ -182,7 +201,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
         """On a hosted network, this sends each encoded request to the host, and UDP is not used."""
 
     async def ping(self, address: Address) -> Contact | None:
-        """Return the node that responds at an address, or None."""
+        """Ask whether a DHT node listens at an IP address and port. Return that node, or None if none responds."""
         response = await self._request(Ping(self._tag(), self._sender()), address)
         return Contact(response.sender, *address) if response else None
 
@@ -191,7 +210,10 @@ class DhtProtocol(asyncio.DatagramProtocol):
         await self.ping((node.ip, node.port))
 
     async def store(self, contact: Contact, record: Record) -> Response | None:
-        """Send STORE and request the contacts closest to the record. Return None on failure, like `find`."""
+        """Ask a node to store a record, and to list the nodes closest to its key.
+
+        Return None if it does not respond.
+        """
         # Records are large: verify the address first, or a fake contact could direct them at a victim.
         verified = self._verified.get(contact.address) == contact.node_id
         if not verified and await self.find(contact, record.location, records=False) is None:
@@ -199,7 +221,10 @@ class DhtProtocol(asyncio.DatagramProtocol):
         return await self._ask(contact, StoreRequest(self._tag(), self._sender(), encode_record(record), nodes=True))
 
     async def find(self, contact: Contact, target: bytes, *, records: bool, after: str = "") -> Response | None:
-        """Send FIND_NODE or FIND_VALUE. Return None on timeout or if a different node responds."""
+        """Ask a node for the nodes closest to `target` and, with `records`, for a page of the records stored there.
+
+        The page begins after the publisher `after`. The result is None on a timeout, or if a different node responds.
+        """
         return await self._ask(contact, FindRequest(self._tag(), self._sender(), target, records, after))
 
     async def _ask(self, contact: Contact, request: FindRequest | StoreRequest) -> Response | None:
@@ -319,7 +344,10 @@ class DhtProtocol(asyncio.DatagramProtocol):
     # Inbound requests
 
     def answer(self, data: bytes, subnet: str) -> bytes:
-        """Answer a request that came over TCP, which proves its source like a cookie. Raises InvalidDatagramError."""
+        """Return the encoded response to a DHT request that came over TCP, and count it against the limits of `subnet`.
+
+        Such a request needs no cookie, since TCP has proved its source. Raises InvalidDatagramError.
+        """
         request = messages.decode(data)
         if not isinstance(request, Request):
             raise InvalidDatagramError("not a DHT request")
@@ -335,6 +363,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
             raise InvalidDatagramError("subnet rate limit exceeded")
         if not isinstance(request, Ping) and not self._cookies.verify(request.cookie, *address, now):
             if isinstance(request, FindRequest) or request.nodes:
+                # The response would be far larger than the request, so a forged source would turn it into an attack.
                 self._send(Retry(request.tag, self._cookies.make(*address, now)), address)
                 return
             subnet = _UNPROVEN

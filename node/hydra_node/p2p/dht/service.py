@@ -6,7 +6,8 @@ The node then repeats its self-lookup and refreshes every bucket, and the nodes 
 that knows both sides therefore merges a partitioned network within seconds.
 
 A lookup follows Maymounkov & Mazières, "Kademlia: A Peer-to-Peer Information System Based on the XOR Metric", 2002,
-section 2.3, with a sliding window of `alpha` queries, so an unresponsive node blocks one slot rather than them all.
+section 2.3. It keeps `alpha` queries in flight instead of working in rounds, so an unresponsive node blocks one query
+rather than them all.
 """
 
 import asyncio
@@ -59,7 +60,15 @@ Query = Callable[[Contact], Coroutine[Any, Any, Response | None]]
 
 
 class LookupState:
-    """A search for the `width` responsive nodes closest to `target`, without the I/O."""
+    """The state of one Kademlia lookup, which tells the caller which nodes to query next. It does no I/O itself.
+
+    Args:
+        target: The node ID or hashed key to approach.
+        own_id: This node's ID, which is never queried.
+        start: The nodes known at first.
+        width: How many of the closest responsive nodes to find.
+        alpha: The most queries in flight at once.
+    """
 
     def __init__(self, target: bytes, own_id: bytes, start: Iterable[Contact], *, width: int, alpha: int) -> None:
         self._target = target
@@ -82,7 +91,7 @@ class LookupState:
         return chosen
 
     def on_response(self, contact: Contact, nodes: Iterable[Contact]) -> None:
-        """Record a response and the contacts it lists."""
+        """Record that `contact` has answered its query, and consider the `nodes` that it lists for further queries."""
         self._in_flight.discard(contact.node_id)
         self._responded.add(contact.node_id)
         if contact not in self._candidates:
@@ -90,13 +99,13 @@ class LookupState:
         self.add_candidates(nodes)
 
     def on_failure(self, contact: Contact) -> None:
-        """Free the slot of a failed or overdue query. A late response is still accepted."""
+        """Give up on a query that has failed or is overdue, so that another can start. A late response still counts."""
         self._in_flight.discard(contact.node_id)
         self._candidates = [c for c in self._candidates if c.node_id != contact.node_id]
 
     @property
     def settled(self) -> bool:
-        """Whether all the closest candidates have been queried. Responses may still be pending."""
+        """Whether the lookup has nobody left to ask among the closest nodes. Responses may still be pending."""
         return all(c.node_id in self._queried for c in self._candidates[: self._width])
 
     def nearest(self) -> list[Contact]:
@@ -104,6 +113,7 @@ class LookupState:
         return [c for c in self._candidates if c.node_id in self._responded][: self._width]
 
     def add_candidates(self, contacts: Iterable[Contact]) -> None:
+        """Consider further nodes for queries. Those that the lookup has seen before are ignored."""
         unseen = {contact.node_id: contact for contact in contacts if contact.node_id not in self._seen}
         if unseen:
             self._seen |= unseen.keys()
@@ -122,9 +132,15 @@ async def find_nearest(
     seeds: Iterable[Contact] = (),
     enough: Callable[[], bool] = lambda: True,
 ) -> list[Contact]:
-    """Return the nodes closest to `target` that respond, starting from the routing table and `seeds`.
+    """Run a Kademlia lookup, and return the responsive nodes whose IDs are closest to `target`, closest first.
 
-    `query` asks one node (default: FIND_NODE). Slow and recently silent nodes are skipped once `enough()` is true.
+    Args:
+        protocol: Sends the requests. The lookup starts from its routing table.
+        target: A node ID or a hashed key.
+        query: Asks one node, and can store or collect records on the way. Default: only ask for closer nodes.
+        seeds: Further nodes to start from.
+        enough: Tells whether the caller has what it needs. Until then, the lookup also waits for slow nodes, and asks
+            those that were silent recently.
     """
     clock = asyncio.get_running_loop().time
     began = clock()
@@ -218,7 +234,7 @@ MAX_REFRESH_BUCKETS = 24
 
 
 class Bootstrapper:
-    """Joins the network, and keeps looking for parts of it that this node has not seen."""
+    """Joins the DHT, and keeps looking for parts of the network that this node has not seen, as after a partition."""
 
     def __init__(self, protocol: DhtProtocol) -> None:
         self._protocol = protocol
@@ -234,7 +250,13 @@ class Bootstrapper:
         self._new_contacts.append(contact)
 
     async def run(self, configured: list[Address], saved: list[Address], after_pass: Callable[[], None]) -> None:
-        """Query the configured or saved addresses until canceled, less and less often while nothing changes."""
+        """Ask bootstrap nodes for this node's neighbors until canceled, less and less often while nothing changes.
+
+        Args:
+            configured: The bootstrap nodes that the user has named.
+            saved: The nodes of the last run, which are asked if none is configured or none responds.
+            after_pass: Called after each round of queries.
+        """
         delay = FIRST_RETRY_DELAY
         warned = False
         while True:
@@ -335,12 +357,15 @@ class DhtOverTcp:
         self._requests = asyncio.Semaphore(MAX_TCP_REQUESTS)
 
     def send(self, host: PeerId, datagram: bytes, address: Address) -> None:
-        """Send a request to the network's `host`, in the background."""
+        """Send an encoded DHT request to the hosted network's `host` in the background.
+
+        Under overload, it is dropped.
+        """
         if not self._requests.locked():
             self._tasks.start(self._ask_host(host, datagram, address))
 
     async def serve(self, sender: PeerId, message: Message) -> Message:
-        """Answer a request. Raises PeerError."""
+        """Answer a DHT request that a member's peer has sent over its connection. Raises PeerError."""
         host = self._transport.host_of(sender)
         # The host's own validator announces every file that it keeps, so it must not count as a member would.
         subnet = host if host in THIS_MACHINE else self._transport.owner_of(sender)
@@ -374,7 +399,10 @@ SEQUENCE_MARGIN = 60_000
 
 
 def load_state(state_file: Path) -> tuple[list[Address], int]:
-    """Return the last run's contacts and a sequence number above all it used, in case its clock was ahead."""
+    """Read the DHT's state file, and return the last run's contacts and the sequence number to continue from.
+
+    That number exceeds all that the last run used for its records, even if the clock has been set back since.
+    """
     nodes, sequence = read_state(state_file, tuple[list[Address], int]) or ([], 0)
     valid = [(host, port) for host, port in nodes if is_unicast_ip(host) and 0 < port < 65536]
     return valid[:MAX_LOADED_CONTACTS], sequence + SEQUENCE_MARGIN
@@ -433,13 +461,16 @@ class Dht:
         return self._table.contacts()
 
     def connect_through(self, host: PeerId, transport: Transport, tasks: TaskOwner) -> None:
-        """Use the connection to a hosted network's `host` instead of UDP. Call this before `open`."""
+        """Send all DHT requests over the connection to a hosted network's `host`, instead of UDP.
+
+        Call it before `open`.
+        """
         channel = DhtOverTcp(self._protocol, transport, tasks)
         transport.handlers[TCP_PROTOCOL] = channel.serve
         self._protocol.send_over_tcp = partial(channel.send, host)
 
     async def wait_first_attempt(self) -> None:
-        """Wait until the first bootstrap attempt finishes, successfully or not."""
+        """Wait until this node's first attempt to join the DHT has finished, successfully or not."""
         await self._bootstrapper.first_attempt.wait()
 
     def set_extra_bootstrap(self, addresses: Sequence[Address]) -> None:
@@ -478,9 +509,10 @@ class Dht:
         return await self._find(key, is_thorough=False)
 
     async def find_conflicting(self, key: str) -> Record | None:
-        """Return a record that another node has signed with this node's key, if it replaces this node's own.
+        """Return a newer record under `key` that another machine has signed with this node's own peer key, or None.
 
-        Whatever this node publishes afterward replaces that record in turn.
+        Such a record hides the one that this node has published. Whatever this node publishes afterward replaces it in
+        turn.
         """
         for record in await self._find(key, is_thorough=True):
             own = self._published.get(key)
@@ -530,7 +562,7 @@ class Dht:
             tasks.create_task(self._republish_loop())
 
     def save(self) -> None:
-        """Write the known nodes to disk, if they changed."""
+        """Write the known nodes and the records' sequence number to the state file, for the next run."""
         if self._state_file is not None and self.contacts:
             save_state(self._state_file, ([contact.address for contact in self.contacts], self._sequence))
 
@@ -540,6 +572,7 @@ class Dht:
     def _make(self, key: str, value: bytes, ttl: float) -> Record:
         """Sign a record whose sequence number exceeds all earlier ones, including those of previous runs."""
         now = self._clock()
+        # Starting from the clock keeps the numbers rising even if the state file is lost.
         self._sequence = max(self._sequence + 1, int(now * 1000))
         record = make_record(
             self._identity, key, value, sequence=self._sequence, expires=int(now + ttl + CLOCK_SKEW) + 1

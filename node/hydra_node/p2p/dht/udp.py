@@ -17,7 +17,10 @@ _ERROR_PAUSE_SECONDS = 0.001
 
 @contextlib.asynccontextmanager
 async def listen(protocol: asyncio.DatagramProtocol, host: str, port: int) -> AsyncIterator[None]:
-    """Connect `protocol` to a UDP port within the context. Raises OSError if the port cannot be bound."""
+    """Bind a UDP port, and pass its datagrams to `protocol`, for the duration of an `async with` block.
+
+    Raises OSError.
+    """
     loop = asyncio.get_running_loop()
     async with contextlib.AsyncExitStack() as stack:
         if sys.platform == "win32" and isinstance(loop, asyncio.ProactorEventLoop):

@@ -1,1 +1,1 @@
-"""The exchange of blocks between the stores of peers. It builds on `node` and `ipfs`. Start reading at `blocks`."""
+"""Moves IPFS blocks between the block stores of peers, as Bitswap does in IPFS. Its one module is `blocks`."""

@@ -50,7 +50,7 @@ POSSESSION_PROTOCOL = "possession/1"
 """A request is a nonce and a binary CID. The response is the SHA-256 of the nonce and all blocks under that root."""
 NONCE_BYTES = 32
 REFUSAL_SECONDS = 5.0
-"""How long a refused block is asked for. The peer may not have seen yet what the chain has just allowed."""
+"""How long to keep asking for a block that a peer refuses. The peer may not have seen the chain's permission yet."""
 PROVIDER_TTL = 3600.0
 FETCH_SECONDS = 30.0
 REQUEST_SECONDS = 15.0
@@ -73,12 +73,13 @@ MIN_PROGRESS = 32 * 1024
 
 
 class BlockExchange:
-    """Serves a store's blocks to peers, and fetches missing ones from them.
+    """Serves the blocks of a store to other peers, and fetches missing blocks from them.
 
     Attributes:
         uploads: Shares `upload_limit`, in bytes per second, among all of the node's transfers.
-        banned: The peers that sent a false block. They are not asked again.
-        allows: Tells whether the member with an account may get a block, on a hosted network. It may block.
+        banned: The peers that sent a block that did not match its CID. They are not asked again.
+        allows: On a hosted network, tells whether the member with a given account may get a block. It runs in a thread,
+            and may block.
     """
 
     def __init__(self, node: PeerNode, store: BlockStore, upload_limit: float | None = None) -> None:
@@ -100,7 +101,10 @@ class BlockExchange:
         node.handle(POSSESSION_PROTOCOL, self._prove_possession)
 
     async def provide(self, cid: Cid) -> None:
-        """Publish a provider record for the DAG rooted at `cid` while the node runs. Does nothing in client mode."""
+        """Announce in the DHT that this node has the content whose root is `cid`, until `withdraw` is called.
+
+        A node in client mode announces nothing.
+        """
         if self._node.client_mode:
             return
         self._provided[cid] += 1
@@ -108,14 +112,14 @@ class BlockExchange:
             await self._node.dht.publish(provider_key(cid), b"", PROVIDER_TTL)
 
     def withdraw(self, cid: Cid) -> None:
-        """Undo one `provide` call, and stop republishing when the reference count reaches zero."""
+        """Undo one call of `provide`. Once all calls for `cid` are undone, its announcement is left to expire."""
         self._provided[cid] -= 1
         if self._provided[cid] <= 0:
             del self._provided[cid]
             self._node.dht.withdraw(provider_key(cid))
 
     async def provide_pins(self) -> None:
-        """Keep a provider record for the content of each pin, whichever process made it, until canceled."""
+        """Keep all pinned content announced in the DHT, also what other processes pin, until canceled."""
         announced: dict[Cid, Cid] = {}
         seen = None
         while True:
@@ -135,7 +139,7 @@ class BlockExchange:
         return {pin: tags.read(self._store, pin)[1] for pin in pins}
 
     async def providers(self, cid: Cid) -> list[PeerId]:
-        """Return the providers of a root, excluding this node."""
+        """Return the other peers that have announced in the DHT that they have the content whose root is `cid`."""
         records = await self._node.dht.find(provider_key(cid))
         return [record.peer_id for record in records if record.peer_id != self._node.peer_id]
 
@@ -149,13 +153,18 @@ class BlockExchange:
             raise first_error(group) from group
 
     async def fetch_leaves(self, root: Cid, leaves: Sequence[Cid]) -> None:
-        """Store as many of the leaves under `root` as peers readily deliver. Raises only the store's own errors."""
+        """Download the missing data blocks (`leaves`) of the file `root` from many peers at once, as in BitTorrent.
+
+        This returns without an error if the download stalls, so the caller must `fetch` whatever is still missing. Only
+        errors of the block store, such as an exceeded quota, are raised.
+        """
         async with self._download_locks.setdefault(root, asyncio.Lock()):
             missing = await to_store_thread(self._store.missing, leaves)
             await _Download(self._store, self, root).run(missing)
 
     async def _fetch_one(self, cid: Cid, timeout: float | None) -> None:
         limit = FETCH_SECONDS if timeout is None else timeout
+        # Callers that want the same block take turns, so the later ones find it in the store and fetch nothing.
         lock = self._locks.setdefault(cid, asyncio.Lock())
         try:
             async with asyncio.timeout(limit), lock:
@@ -180,9 +189,11 @@ class BlockExchange:
             ) from error
 
     async def candidates(self, cid: Cid, *, exhaustive: bool = True) -> AsyncIterator[Sequence[PeerId]]:
-        """Yield groups of peers to try: holders of the parent block, fellow validators, providers, then the rest.
+        """Yield groups of peers to ask for a block, the most promising group first.
 
-        If `exhaustive`, these include every connection, since Sybils could fill any shorter list.
+        The groups are: the peers that had the block's parent, the other validators if this node is one, the providers
+        in the DHT, and the remaining connected peers. If `exhaustive`, the last group has every connected peer, since
+        an attacker's identities could fill any shorter list. Otherwise it is limited, and the validators get no group.
         """
         asked: set[PeerId] = set()
 
@@ -232,12 +243,14 @@ class BlockExchange:
         return block
 
     async def require_possession(self, account: str, root: Cid) -> None:
-        """On a hosted network, have a member prove that it has every block of a DAG that this node has stored.
+        """On a hosted network, make the member with this `account` prove that it has every block of the DAG `root`.
 
-        That this node could fetch the DAG proves nothing, since the host gets anybody's blocks.
+        This keeps a member from naming somebody else's private data as its own. That this node could fetch the DAG
+        proves nothing, since the network's host gets anybody's blocks. This node must have stored the DAG already. On a
+        public network, and in client mode, nothing is checked.
 
         Raises:
-            ContentNotFoundError: No machine of the member with this `account` gave the proof within `FETCH_SECONDS`.
+            ContentNotFoundError: No machine of the member gave the proof within `FETCH_SECONDS`.
         """
         admission = self._node.admission
         if admission is None or self._node.client_mode:  # a guest, such as a verifier's, passes nothing on
@@ -391,7 +404,10 @@ class BlockExchange:
 
 
 def provider_key(cid: Cid) -> str:
-    """Return the DHT key of a root's providers. It hides the CID, with which DHT nodes could fetch the content."""
+    """Return the DHT key under which peers announce that they have the content `cid`.
+
+    The key is a hash of the CID, because a DHT node that saw the CID itself could fetch the content.
+    """
     return "provider/" + hashlib.sha256(bytes(cid)).hexdigest()
 
 
@@ -403,9 +419,9 @@ STALL_SECONDS = 15.0
 LAST_BLOCKS_SECONDS = 3.0
 """Replaces STALL_SECONDS once every missing block has been requested, since a source may sit on its last ones."""
 TURN_SECONDS = 10.0
-"""How long a source keeps its place while all are taken, so that slow ones cannot shut out a fast one."""
+"""How long a download uses one peer while it is at MAX_SOURCES, so that slow peers cannot shut out a fast one."""
 MAX_REFUSALS = 20
-"""Refusals in a row after which a source gives up its place."""
+"""Refused requests in a row after which a download stops using a peer."""
 PAUSE_SECONDS = 0.02
 """The pause after a refusal, which grows with each further one."""
 
@@ -423,6 +439,7 @@ class _Download:
         self._last_progress = time.monotonic()
 
     async def run(self, leaves: Sequence[Cid]) -> None:
+        # In the same order, all downloaders would lack the same blocks, and could not serve each other.
         for cid in random.sample(leaves, len(leaves)):
             self._missing.put_nowait(cid)
         try:
@@ -430,6 +447,7 @@ class _Download:
         except ExceptionGroup as group:
             raise first_error(group) from group
 
+    # Announcing a file before it is complete lets other downloaders find this node and the blocks that it has.
     async def _announce(self) -> None:
         try:
             await self._exchange.provide(self._root)

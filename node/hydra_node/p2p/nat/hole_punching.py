@@ -26,13 +26,23 @@ _REMOTE_IPV6 = ("2001:db8::1", 9)
 
 @dataclass(frozen=True, slots=True)
 class Hole:
-    """A reserved `local` port, and the `external` address under which it appears on the internet."""
+    """A local TCP port that is reserved for hole punching, with which two peers behind home routers connect directly.
+
+    Attributes:
+        local: The reserved port on this machine.
+        external: The IP address and port under which it appears on the internet.
+    """
 
     local: Endpoint
     external: Endpoint
 
     async def punch(self, remote: Endpoint) -> socket.socket:
-        """Connect to a peer that is dialing this hole at the same time. Raises TimeoutError."""
+        """Dial `remote` from the reserved port until a connection forms.
+
+        The other peer must dial back at the same time.
+
+        Raises TimeoutError after PUNCH_SECONDS.
+        """
         async with asyncio.timeout(PUNCH_SECONDS):
             while True:
                 try:
@@ -44,9 +54,10 @@ class Hole:
 
 @contextlib.asynccontextmanager
 async def ipv4_hole(observer: PeerAddress) -> AsyncIterator[Hole]:
-    """Reserve a port, and ask `observer` what the router makes of it. Raises PeerError or OSError.
+    """Reserve a local port for hole punching, and ask the peer `observer` which public address the router gives it.
 
-    It is never the listening port. Sharing that would let other programs take its connections on Windows.
+    The port is never the node's listening port. Sharing that would let other programs take its connections on Windows.
+    Raises PeerError or OSError.
     """
     with tcp.shared_socket(Endpoint(ANY_IPV4, 0)) as reserved:
         local = Endpoint(*reserved.getsockname())
@@ -57,7 +68,10 @@ async def ipv4_hole(observer: PeerAddress) -> AsyncIterator[Hole]:
 
 @contextlib.asynccontextmanager
 async def ipv6_hole() -> AsyncIterator[Hole]:
-    """Reserve a port. IPv6 routers filter but do not translate, so it needs no observer. Raises like `ipv4_hole`."""
+    """Reserve a port on this machine's public IPv6 address for hole punching. Raises PeerError or OSError.
+
+    IPv6 routers filter but do not translate, so no other peer has to report the external address.
+    """
     with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as route:
         route.connect(_REMOTE_IPV6)  # sends nothing, but selects the address that this machine uses on the internet
         host = route.getsockname()[0]

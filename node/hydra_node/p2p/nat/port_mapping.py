@@ -22,7 +22,7 @@ _PERMANENT = 0
 
 
 class PortMapping:
-    """The forwarding of one port, for TCP and UDP.
+    """Asks the home router, with UPnP, to forward a TCP and UDP port from the internet to this machine.
 
     Attributes:
         external_port: The router's port that leads to this machine, or None.
@@ -41,11 +41,14 @@ class PortMapping:
         self._lock = threading.Lock()
 
     async def renew(self) -> None:
-        """Create the mapping or extend its lease. The attributes tell the outcome."""
+        """Ask the router to forward the port, or to go on doing so.
+
+        If it does not, `failure` says why; nothing is raised.
+        """
         await asyncio.to_thread(self._renew)
 
     async def remove(self) -> None:
-        """Close the port again."""
+        """Ask the router to stop forwarding the port to this machine."""
         await asyncio.to_thread(self._remove)
 
     def _renew(self) -> None:

@@ -38,13 +38,19 @@ MAX_FAILURE_TEXT = 256
 
 
 class DialBack(msgspec.Struct, frozen=True, array_like=True):
-    """A request to dial the sender back on `port`."""
+    """A request that the receiver dial the sender's IP address on `port`, to test whether the sender can be reached."""
 
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
 
 class DialBackResult(msgspec.Struct, frozen=True, array_like=True):
-    """The requester's observed IP address, the dial error (empty on success), and whether the responder relays."""
+    """A peer's answer to the request that it dial the requester back.
+
+    Attributes:
+        host: The requester's IP address as the peer sees it.
+        failure: Why the dial failed, or "" if it succeeded.
+        relays: Whether the peer offers to relay traffic for others.
+    """
 
     host: Annotated[str, msgspec.Meta(max_length=45)]
     failure: Annotated[str, msgspec.Meta(max_length=MAX_FAILURE_TEXT)]
@@ -53,7 +59,13 @@ class DialBackResult(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class DialBackReport:
-    """The `result` that the observer `at` an address had when it dialed this node's `port`."""
+    """The outcome of asking another peer to dial this node, as a test of whether this node can be reached.
+
+    Attributes:
+        at: The address of the peer that was asked.
+        port: The port of this node that it dialed.
+        result: Its answer.
+    """
 
     at: PeerAddress
     port: int
@@ -61,7 +73,11 @@ class DialBackReport:
 
 
 def addresses(own: Sequence[PeerAddress], reports: Sequence[DialBackReport]) -> list[PeerAddress]:
-    """Return the addresses to advertise, best first: confirmed external, local, then relayed."""
+    """Return the addresses at which this node tells other peers to dial it, best first.
+
+    First come the addresses at which the `reports` say that peers have reached it, and then those of its `own`
+    interfaces. Addresses through relays follow, unless a public IPv4 port is known to be open.
+    """
     peer_id = own[0].peer_id
     reached = [PeerAddress(host, port, peer_id) for host, port in _confirmed(reports)]
     direct = list(dict.fromkeys([*reached, *own]))[: MAX_ADDRESSES - RELAYS]
@@ -88,7 +104,9 @@ def _is_anyone_refused(reports: Sequence[DialBackReport]) -> bool:
 
 
 class Reachability:
-    """Client and server of `reach/1`.
+    """Finds out whether other peers can dial this node and, if not, opens a port on the router or chooses relays.
+
+    It asks a few peers, its *observers*, to dial back, and does the same for others.
 
     Args:
         transport: The node's connections.
@@ -98,7 +116,7 @@ class Reachability:
 
     Attributes:
         reports: What the observers said in the latest check.
-        mapping: The port on the router. The node's owner must `remove` it at the end.
+        mapping: The forwarded port on the router. Whoever runs the node must `remove` it at the end.
     """
 
     def __init__(self, transport: Transport, bound: PeerAddress, advertise: str | None, *, relays: bool) -> None:
@@ -112,11 +130,11 @@ class Reachability:
 
     @property
     def confirmed(self) -> list[Endpoint]:
-        """The endpoints at which observers have reached this node."""
+        """The IP addresses and ports at which other peers have succeeded in dialing this node."""
         return _confirmed(self.reports)
 
     def own_addresses(self) -> list[PeerAddress]:
-        """Return the addresses that the node knows without asking. They change when a laptop changes networks."""
+        """Return this node's addresses on its current network interfaces, or the one that the user has set."""
         hosts = [self._advertise] if self._advertise else local_hosts(self._bound.host)
         return [PeerAddress(host, self._bound.port, self._bound.peer_id) for host in hosts[:MAX_ADDRESSES]]
 
@@ -125,7 +143,10 @@ class Reachability:
         return [*local_hosts("::"), *local_hosts(ANY_IPV4), *(report.result.host for report in self.reports)]
 
     async def serve(self, sender: PeerId, message: Message) -> Message:
-        """Dial the requester back. Raises MalformedFrameError or PeerBusyError."""
+        """Handle a peer's request to dial it back, and tell it the outcome.
+
+        Raises MalformedFrameError or PeerBusyError.
+        """
         request = decode_body(DialBack, message.body)
         host = self._transport.host_of(sender)
         failure = "the request came through a relay"
@@ -135,7 +156,10 @@ class Reachability:
         return Message(msgspec.msgpack.encode(DialBackResult(host, failure[:MAX_FAILURE_TEXT], self._relays)))
 
     def disconnected(self, peer_id: PeerId) -> None:
-        """Check again at once if the peer was an observer: a relay may have died, or the router has a new address."""
+        """Repeat the reachability check at once if the disconnected peer was one of those that performed it.
+
+        That peer may have been this node's relay, or the router may have a new address.
+        """
         if any(report.at.peer_id == peer_id for report in self.reports):
             self._lost.set()
 
@@ -144,9 +168,12 @@ class Reachability:
         candidates: Callable[[], Awaitable[list[PeerAddress]]],
         announce: Callable[[list[PeerAddress], bool], Awaitable[None]],
     ) -> None:
-        """Keep the addresses, the relays and the port mapping up to date until canceled.
+        """Keep this node's advertised addresses, its relays and its forwarded port up to date, until canceled.
 
-        `candidates` returns peers to ask, best first. `announce(addresses, dialable)` is called when either changes.
+        Args:
+            candidates: Returns the peers to ask for a dial-back, best first.
+            announce: Called with the addresses to advertise, and whether the node can be dialed directly, when either
+                changes.
         """
         announced = (self._transport.addresses, True)
         logged = ""
@@ -170,7 +197,7 @@ class Reachability:
             retry = FIRST_RETRY_SECONDS if self.reports else min(2 * retry, MAX_RETRY_SECONDS)
 
     def describe(self) -> str:
-        """Say how peers reach this node."""
+        """Return a phrase for the user on how peers reach this node, such as "directly at 198.51.100.7 port 4001"."""
         if self.confirmed:
             host, port = self.confirmed[0]
             means = ", which the router opened with UPnP" if self.mapping.external_port else ""
@@ -180,7 +207,7 @@ class Reachability:
         return f"not at all, because {self.obstacle()}, and no peer offers to relay"
 
     def obstacle(self) -> str:
-        """Say why the observers could not dial this node."""
+        """Return a phrase for the user on why other peers cannot dial this node, such as "no router offers UPnP"."""
         if self.mapping.external_port:
             return "a firewall blocks the port that the router has opened"
         return self.mapping.failure or "a router or firewall blocks the port"
@@ -203,7 +230,10 @@ class Reachability:
         return self.mapping.external_port != before
 
     async def observe(self, candidates: Sequence[PeerAddress]) -> None:
-        """Replace `reports` with those of the first candidates that can be dialed, preferring those that relay."""
+        """Ask up to three of the `candidates` to dial this node back, and keep their answers in `reports`.
+
+        Peers on the internet are preferred to local ones, and among them those that offer to relay.
+        """
         public = [address for address in candidates if is_public(address.host)]
         private = [address for address in candidates if not is_public(address.host)]
         # That a machine in the same home gets through says nothing about the router.

@@ -1,12 +1,13 @@
 """Moves relayed connections to a direct path, like libp2p's DCUtR.
 
-The peer that opened the circuit leads, over the relayed connection itself, which is authenticated and encrypted:
+The peer that dialed through the relay is the *leader*, and the other one the *follower*. They coordinate over the
+relayed connection itself, which is authenticated and encrypted:
 
     reverse/1   Both name the endpoints at which they can be dialed, if any. The follower dials first, then the leader.
-    punch/1     Both name a hole and dial each other at the same moment, over IPv6 and then over IPv4.
+    punch/1     Both name a reserved port and dial each other at the same moment, over IPv6 and then over IPv4.
 
-The connection is in use all the while, and `Connection.move_to` loses no message. Failed attempts are repeated less
-and less often.
+The connection is in use all the while, and `Connection.move_to` loses no message. Failed attempts are repeated less and
+less often.
 """
 
 import asyncio
@@ -42,16 +43,21 @@ _HOME_PREFIX_BITS = {4: 32, 6: 64}
 
 
 class DialableEndpoints(msgspec.Struct, frozen=True, array_like=True):
-    """The endpoints at which others have dialed the sender."""
+    """A message with the IP addresses and ports at which the sender is known to accept direct connections."""
 
     endpoints: Annotated[list[Endpoint], msgspec.Meta(max_length=MAX_OBSERVERS)]
 
 
 def may_dial(host: str, relay_host: str, own_hosts: Sequence[str]) -> bool:
-    """Return whether a peer that came through the relay at `relay_host` may have this node dial `host`.
+    """Return whether it is safe to dial the IP address `host`, which a peer has named over a relayed connection.
 
     A stranger must not reach what this node's firewall protects: the machine, its router and its local network, which
     with IPv6 has public addresses too. Private addresses are acceptable only if the relay is on a private network.
+
+    Args:
+        host: The address that the peer has named.
+        relay_host: The IP address of the relay, or "" if it is unknown.
+        own_hosts: The IP addresses of this machine and of its router.
     """
     if not is_routable(host):
         return False
@@ -64,7 +70,11 @@ def may_dial(host: str, relay_host: str, own_hosts: Sequence[str]) -> bool:
 
 
 class Upgrader:
-    """Both sides of the upgrade, for all connections of a node. Its background work belongs to `tasks`."""
+    """Moves a node's relayed connections to direct ones, by dialing an open port or by hole punching.
+
+    `lead` acts for connections that this node has dialed, and the `serve_` methods answer the other side's attempts.
+    Background work runs in `tasks`.
+    """
 
     def __init__(self, transport: Transport, reachability: Reachability, tasks: TaskOwner) -> None:
         self._transport = transport
@@ -75,7 +85,10 @@ class Upgrader:
     # The leader
 
     async def lead(self, connection: Connection) -> None:
-        """Try to upgrade a relayed connection that this node has dialed, until it is direct or closed."""
+        """Keep trying to replace the relay of a connection with a direct path, until that succeeds or it closes.
+
+        Only the side that dialed the connection calls this.
+        """
         ways: dict[str, Callable[[Connection], Awaitable[None]]] = {
             "open port": self._reverse,
             "IPv6": partial(self._punch, ipv6=True),
@@ -125,7 +138,10 @@ class Upgrader:
     # The follower
 
     async def serve_reverse(self, sender: PeerId, message: Message) -> Message:
-        """Dial the leader's endpoints, and answer with this node's. The leader is not told why a dial failed."""
+        """Handle a relayed peer's request to connect directly: dial its open ports, and answer with this node's own.
+
+        The peer is not told why a dial failed, or it could use this node to scan ports.
+        """
         listening = decode_body(DialableEndpoints, message.body)
         with self._following(sender) as connection:
             try:
@@ -135,7 +151,11 @@ class Upgrader:
         return self._listening()
 
     async def serve_punch(self, sender: PeerId, message: Message) -> Message:
-        """Answer with a hole, and punch it at the moment when the answer reaches the leader."""
+        """Handle a relayed peer's request for hole punching: answer with a reserved port, and then dial the peer's.
+
+        The dial is delayed by half a round trip, so that it coincides with the peer's own, which begins when the answer
+        arrives.
+        """
         remote = decode_body(Endpoint, message.body)
         async with contextlib.AsyncExitStack() as stack:
             connection = stack.enter_context(self._following(sender))

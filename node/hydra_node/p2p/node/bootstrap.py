@@ -7,7 +7,7 @@ from hydra_node.p2p.transport.probe import probe
 
 
 async def check_bootstrap_peer(entry: PeerAddress) -> PeerAddress:
-    """Return the IP address at which a bootstrap peer answers.
+    """Test that a node could join the network through a bootstrap peer, and return the address at which that answered.
 
     Raises:
         PeerError: The name is unknown, the port is closed or silent, another peer answers, or the clocks disagree.

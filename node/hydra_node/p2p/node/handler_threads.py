@@ -12,10 +12,15 @@ T = TypeVar("T")
 
 
 class HandlerThreads:
-    """A pool for one protocol, in which subnets take turns, and so do the peers within each. Peer IDs are free.
+    """A thread pool for the blocking work of serving one protocol's requests, which no peer can monopolize.
+
+    Subnets take turns, and so do the peers within each. A limit for each peer alone would not do, since peer IDs cost
+    nothing.
 
     Args:
+        protocol: Names the threads.
         subnet: Returns the subnet of a peer.
+        threads: The size of the pool.
         share: The most calls that one peer, and one subnet, may have running or queued for a thread.
     """
 
@@ -26,7 +31,10 @@ class HandlerThreads:
         self._turns: weakref.WeakValueDictionary[str, asyncio.Semaphore] = weakref.WeakValueDictionary()
 
     async def run(self, peer: PeerId, function: Callable[..., T], *args: Any) -> T:
-        """Return the result of a blocking call on behalf of `peer`."""
+        """Call `function(*args)` in the pool to serve a request of `peer`, once it is that peer's turn.
+
+        Return the result.
+        """
         own = self._turns.setdefault(peer, asyncio.Semaphore(self._share))
         shared = self._turns.setdefault(self._subnet(peer), asyncio.Semaphore(self._share))
         async with own, shared:

@@ -38,7 +38,11 @@ def _digest(admission: MemberFilter) -> bytes:
 
 
 async def serve(admission: MemberFilter, _sender: PeerId, message: Message) -> Message:
-    """Answer a request, as the host."""
+    """On a hosted network's host, answer a peer's request for the member list.
+
+    The request holds the digest of the peer's copy. If that is current, the answer waits until the list changes, or for
+    at most HOLD_SECONDS.
+    """
     await admission.wait_until_known()
     if message.body == _digest(admission):
         with contextlib.suppress(TimeoutError):
@@ -50,9 +54,10 @@ async def serve(admission: MemberFilter, _sender: PeerId, message: Message) -> M
 async def follow(
     admission: MemberFilter, transport: Transport, peerstore: PeerStore, host_addresses: Sequence[PeerAddress]
 ) -> None:
-    """Stay connected to the host, and keep the members up to date, until canceled.
+    """Keep this peer connected to a hosted network's host, and its copy of the member list current, until canceled.
 
-    If the host answers at none of its addresses, it may have got a new one, so the local network is searched for it.
+    If the host answers at none of its addresses, it may have got a new one, so the local network is searched for it
+    with mDNS.
     """
     host = admission.membership.host
     can_move = not all(is_loopback(each.host) for each in host_addresses)

@@ -1,4 +1,4 @@
-"""A peer: identity, connections and DHT node."""
+"""`PeerNode`, which sends a request to any peer given only its peer ID, and serves the requests of other peers."""
 
 import asyncio
 import contextlib
@@ -46,7 +46,10 @@ PEER_TTL = 3600.0
 MAX_RELAY_CANDIDATES = 32
 RELAY_SPEED = 2e6  # bytes per second that a peer relays for others, by default
 BLOCKS_PROTOCOL = "blocks/1"
-"""The one protocol that all releases speak, since a claim on an older network needs the document of its rewards."""
+"""The protocol for fetching blocks, and the only one that works between different releases of Hydra.
+
+Claiming pay on an older release's network needs the document that lists its rewards.
+"""
 _PORT_FILE = "port.json"
 _PORT_TRIES = 20
 _RESOLVE_DELAYS = (0.2, 0.4, 0.8, 1.6)
@@ -60,8 +63,9 @@ class PeerOptions:
         advertise: IP address for peers to dial. Defaults to the bound addresses.
         relay_limit: Bandwidth for relaying between other peers, in bytes per second; 0 disables relaying.
         stranger_limit: Bandwidth for serving blocks to all strangers together, in bytes per second; None for no limit.
+            `PeerNode.is_stranger` says who is one.
         client_mode: Advertise no addresses or content. Use it for short-lived nodes, which peers should not redial.
-        membership: On a hosted network, this node's. The bootstrap peers must then begin with the host.
+        membership: This node's credentials for a hosted network. The bootstrap peers must then begin with its host.
     """
 
     advertise: str | None = None
@@ -72,7 +76,20 @@ class PeerOptions:
 
 
 class PeerNode:
-    """A peer that sends and serves requests by peer ID and takes part in the DHT. Create it with `start`."""
+    """A peer that sends and serves requests by peer ID, and takes part in the DHT. Create it with `start`.
+
+    Attributes:
+        identity: The node's key pair.
+        peer_id: The ID by which other peers know it.
+        client_mode: Whether it advertises no addresses or content.
+        address: The best of its own addresses, once it listens.
+        transport: Its connections and its listening port.
+        admission: The member list of its hosted network, or None if anybody may connect.
+        relay: Forwards traffic between other peers.
+        dht: Its node of the distributed hash table.
+        reachability: What it knows about how other peers can reach it.
+        stranger_uploads: Limits the rate at which it serves blocks to the peers for which `is_stranger` holds.
+    """
 
     reachability: Reachability  # once the port is bound
 
@@ -160,21 +177,25 @@ class PeerNode:
         return self.transport.host_of(peer_id)
 
     def subnet(self, peer_id: PeerId) -> str:
-        """Return the subnet under which a peer counts toward limits, or on a hosted network its member.
+        """Return the group whose resource limits a peer shares: its IP subnet, or its hosted network's member.
 
         The result is "" for a peer that is not connected, or whose subnet a relay hides.
         """
         return self.transport.owner_of(peer_id)
 
     def origin(self, peer_id: PeerId) -> str:
-        """Return the name under which a peer takes turns: its `subnet`, or its own ID if it runs on this machine."""
+        """Return the name of the upload queue for a peer. Peers with the same name share one turn at the bandwidth.
+
+        This is the peer's `subnet`, except that each peer on this machine has a queue of its own.
+        """
         subnet = self.subnet(peer_id)
         return peer_id if subnet in THIS_MACHINE else subnet
 
     def is_stranger(self, peer_id: PeerId) -> bool:
-        """Return whether a peer is neither one of the `partners` nor connected directly from a local network.
+        """Return whether the lower upload limit for unknown peers on the internet applies to a peer.
 
-        A hosted network has no strangers.
+        It does not apply to `partners`, such as validators, to direct connections from a local network, or on a hosted
+        network.
         """
         if self.admission is not None:
             return False
@@ -252,7 +273,7 @@ class PeerNode:
         await self.transport.connect(address.peer_id, await address.resolve())
 
     def add_addresses(self, addresses: Iterable[PeerAddress]) -> None:
-        """Add `addresses` to the peer store."""
+        """Remember addresses of other peers, so that later requests can dial them without a lookup in the DHT."""
         self._peerstore.add(addresses)
 
     def set_extra_bootstrap(self, addresses: Sequence[PeerAddress]) -> None:
@@ -270,7 +291,11 @@ class PeerNode:
         return own
 
     async def incarnation_at(self, peer_id: PeerId, addresses: Sequence[PeerAddress]) -> bytes | None:
-        """Dial a peer, and return the `incarnation` of the node that proves to have its key, or None if none does."""
+        """Dial a peer at `addresses`, and return the random bytes that identify the running process that answers.
+
+        These bytes, its *incarnation*, tell apart two processes with the same peer key. The result is None if nobody
+        answers with that key, or if the existing connection was dialed by the peer.
+        """
         try:
             return (await self.transport.connect(peer_id, addresses)).dialed
         except PeerUnreachableError as error:
@@ -278,7 +303,10 @@ class PeerNode:
             return None
 
     async def conflicting_addresses(self) -> list[PeerAddress]:
-        """Return the addresses that another node with this node's key has published in place of this node's."""
+        """Return the addresses that another machine has published in the DHT under this node's own peer ID.
+
+        The result is empty unless that machine's record has replaced this node's.
+        """
         rival = await self.dht.find_conflicting(PEER_PREFIX + self.peer_id)
         return self._addresses_in([rival], self.peer_id) if rival else []
 
@@ -294,6 +322,7 @@ class PeerNode:
             with contextlib.suppress(MalformedFrameError):
                 found += parse_addresses(decode_body(list[str], record.value))
         if self._is_on_internet():
+            # A remote peer's loopback or link-local address would lead to a service on or near this machine.
             found = [address for address in found if is_routable(address.host)]
         return [each for each in found if each.peer_id == peer_id and not is_name(each.host)][:MAX_ADDRESSES]
 
@@ -388,6 +417,7 @@ class PeerNode:
         connection = self.transport.connection(peer_id)
         if connection is not None:
             return connection
+        # A peer behind a router may be impossible to dial, and yet be dialing this node at the same moment.
         dialing = asyncio.create_task(self._connect(peer_id))
         inbound = asyncio.create_task(self.transport.wait_connected(peer_id, timeout))
         try:

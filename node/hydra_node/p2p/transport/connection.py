@@ -47,12 +47,14 @@ _FRAMES_PER_TURN = 64
 
 
 class Connection:
-    """The connection to an authenticated peer. `receive` must be running for anything to arrive.
+    """The TLS connection to one authenticated peer, which carries many requests at once in both directions.
+
+    `receive` must be running for anything to arrive.
 
     Attributes:
         host: The peer's IP address, or "" if the connection is relayed.
-        nonce: The handshake's nonce. Only the two peers know it, and it names the connection when it moves.
-        dialed: If this node dialed, the incarnation of the peer that answered (see `handshake`).
+        nonce: The handshake's nonce. Only the two peers know it, and it names the connection when it leaves a relay.
+        dialed: If this node dialed, the random bytes that identify the peer's running process. Otherwise None.
         release: The version of Hydra that the peer claims to run.
         last_received: The `time.monotonic()` at which the latest byte arrived.
     """
@@ -99,11 +101,12 @@ class Connection:
 
     @property
     def closing(self) -> bool:
+        """Whether the connection has been closed or aborted, so that nothing more can be sent."""
         return bool(self._abort_reason) or self._tls.writer.is_closing()
 
     @property
     def buffered(self) -> int:
-        """The bytes of incomplete, unhandled and unsent messages on an open connection."""
+        """The bytes that this connection holds for messages that are incomplete, being handled or not yet sent."""
         return self._held + self._frames.buffered + self._tls.writer.transport.get_write_buffer_size()
 
     async def request(self, protocol: str, message: Message, timeout: float) -> Message:
@@ -125,11 +128,11 @@ class Connection:
             await self._write_message(stream, MessageType.ONE_WAY, protocol, message)
 
     def ping(self) -> None:
-        """Ask for a sign of life, which updates `last_received`."""
+        """Send a ping without waiting. The peer's answer updates `last_received`, and so shows that it is alive."""
         self._write(frames.encode_control(FrameKind.PING))
 
     async def round_trip(self, timeout: float) -> float:
-        """Return the seconds that a ping takes. Raises TimeoutError."""
+        """Ping the peer, and return the round-trip time in seconds. Raises TimeoutError after `timeout` seconds."""
         started = time.perf_counter()
         self._pong.clear()
         self.ping()
@@ -228,7 +231,10 @@ class Connection:
     # Receiving
 
     async def receive(self) -> None:
-        """Dispatch what the peer sends, until the connection closes or the peer violates the protocol."""
+        """Read from the connection until it closes: start a handler for each request, and deliver each response.
+
+        If the peer violates the protocol, the connection is aborted.
+        """
         try:
             while data := await self._reader.read(_READ_BYTES):
                 self.last_received = time.monotonic()

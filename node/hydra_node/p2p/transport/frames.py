@@ -33,6 +33,8 @@ Buffer = bytes | bytearray | memoryview
 
 
 class FrameKind(IntEnum):
+    """The type of a frame on a peer connection: a message's header or data, or a control signal such as a ping."""
+
     HEAD = 1
     DATA = 2
     RESET = 3
@@ -43,6 +45,8 @@ class FrameKind(IntEnum):
 
 
 class MessageType(IntEnum):
+    """The role of a message between peers: a request, its response, an error in place of that, or a one-way message."""
+
     REQUEST = 0
     RESPONSE = 1
     FAILURE = 2
@@ -50,7 +54,15 @@ class MessageType(IntEnum):
 
 
 class MessageHeader(msgspec.Struct, frozen=True, array_like=True):
-    """A message header. `reply_to` is the stream ID of the corresponding request, or 0."""
+    """The first frame of a message between peers.
+
+    Attributes:
+        type: Whether the message is a request, a response, an error or one-way.
+        protocol: Selects the receiver's handler. It is empty in a response.
+        reply_to: The stream ID of the request that this message answers, or 0.
+        body: The message's small encoded part.
+        payload_size: The bytes of raw payload that follow in further frames.
+    """
 
     type: MessageType
     protocol: Annotated[str, msgspec.Meta(max_length=128)]
@@ -61,7 +73,7 @@ class MessageHeader(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A small encoded `body` (under 63 KiB) and a raw `payload`.
+    """The content of a request or response between peers: a small encoded `body` (under 63 KiB) and a raw `payload`.
 
     A received payload is a bytearray that the receiver owns and may modify.
     """
@@ -72,7 +84,14 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class InboundLimits:
-    """Inbound limits of one connection. Sizes are in bytes."""
+    """Limits on what a peer may send on one connection, which bound the receiver's memory.
+
+    Attributes:
+        header: The most bytes in a message's header, including its body.
+        payload: The most bytes in a message's payload.
+        open_streams: The most messages that may be incomplete at once.
+        open_bytes: The most payload bytes that those messages may announce together.
+    """
 
     header: int = MAX_HEADER
     payload: int = 64 * MiB
@@ -82,7 +101,7 @@ class InboundLimits:
 
 @dataclass(frozen=True, slots=True)
 class MessageReceived:
-    """A fully reassembled message."""
+    """A message that `FrameReader` has reassembled from its frames. `stream` is the ID that the sender gave it."""
 
     stream: int
     header: MessageHeader
@@ -91,7 +110,7 @@ class MessageReceived:
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """A RESET, PING or PONG frame."""
+    """A received frame that has no content, such as a ping, or the reset of the message with the ID `stream`."""
 
     kind: FrameKind
     stream: int
@@ -109,7 +128,10 @@ def decode_body(kind: type[T], data: Buffer) -> T:
 
 
 def encode_header(stream: int, header: MessageHeader) -> bytes:
-    """Encode a HEAD frame. Raises FrameTooLargeError if the body does not fit."""
+    """Encode the frame that begins the message with the ID `stream`.
+
+    Raises FrameTooLargeError if its body is too large.
+    """
     content = msgspec.msgpack.encode(header)
     if len(content) > MAX_HEADER:
         raise FrameTooLargeError(
@@ -121,10 +143,12 @@ def encode_header(stream: int, header: MessageHeader) -> bytes:
 
 
 def data_prefix(stream: int, length: int) -> bytes:
+    """Return the 16 bytes that precede `length` bytes of payload of the message with the ID `stream`."""
     return PREFIX.pack(VERSION, FrameKind.DATA, 0, length, stream)
 
 
 def encode_control(kind: FrameKind, stream: int = 0) -> bytes:
+    """Encode a frame that has no content, such as a ping, or the reset of the message with the ID `stream`."""
     return PREFIX.pack(VERSION, kind, 0, 0, stream)
 
 
@@ -144,7 +168,10 @@ class FrameReader:
         return len(self._unparsed) + sum(len(each.header.body) + len(each.payload) for each in self._open.values())
 
     def feed(self, data: bytes) -> Iterator[Event]:
-        """Consume received bytes and yield the events that they complete. Raises FrameError."""
+        """Parse bytes from the connection, and yield the messages and control frames that they complete.
+
+        Raises FrameError.
+        """
         self._unparsed += data
         while len(self._unparsed) >= PREFIX.size:
             kind, length, stream = self._read_prefix()

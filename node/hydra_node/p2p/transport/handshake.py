@@ -45,7 +45,10 @@ _READ_BUFFER = 256 * 1024
 
 @dataclass(frozen=True, slots=True)
 class TlsStream:
-    """Both directions of a TLS connection, which passes through `relay` unless that is None."""
+    """The asyncio reader and writer of a TLS connection.
+
+    `relay` is the peer that forwards it, or None if it is direct.
+    """
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
@@ -62,7 +65,10 @@ class TlsStream:
 
     @classmethod
     async def connect(cls, sock: socket.socket, expected: PeerId, relay: PeerId | None = None) -> Self:
-        """Start TLS as the client of the peer `expected`. Raises OSError or WrongPeerError."""
+        """Start TLS as the client of a connected socket, and check that the server has the key of the peer `expected`.
+
+        Raises OSError, or WrongPeerError if another peer answers.
+        """
         streams = await asyncio.open_connection(sock=sock, ssl=client_context(), server_hostname="", limit=_READ_BUFFER)
         tls = cls(*streams, relay)
         try:
@@ -104,6 +110,7 @@ class TlsStream:
         return chosen
 
     def abort(self) -> None:
+        """Close the connection at once, and discard whatever has not been sent."""
         self.writer.transport.abort()
 
 
@@ -173,11 +180,19 @@ Incarnation = Annotated[bytes, msgspec.Meta(min_length=INCARNATION_SIZE, max_len
 AddressText = Annotated[str, msgspec.Meta(max_length=MAX_ADDRESS_TEXT)]
 Release = Annotated[str, msgspec.Meta(max_length=64)]
 Pass = Annotated[bytes, msgspec.Meta(max_length=PASS_SIZE)]
-"""What shows that a peer belongs to a hosted network; see `admission`. It is empty on any other network."""
+"""A member's signature by which a peer shows that it belongs to a hosted network. It is empty on any other network."""
 
 
 class Challenge(msgspec.Struct, frozen=True, array_like=True):
-    """The server's nonce for the client to sign, the address from which it sees the client, and its Unix time."""
+    """The first message of the handshake between two peers, which the dialed peer (the server) sends.
+
+    Attributes:
+        nonce: Random bytes for the client to sign.
+        incarnation: Random bytes that identify the server's running process.
+        observed: The address from which the server sees the client, or None through a relay.
+        time: The server's Unix time.
+        release: The server's version of Hydra.
+    """
 
     nonce: Annotated[bytes, msgspec.Meta(min_length=NONCE_SIZE, max_length=NONCE_SIZE)]
     incarnation: Incarnation
@@ -187,9 +202,16 @@ class Challenge(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True):
-    """The client's peer ID, listen addresses and signature of the challenge.
+    """The second message of the handshake between two peers, in which the client (the dialer) proves its identity.
 
-    To continue a relayed connection on this stream, `resumes` repeats the nonce with which that connection began.
+    Attributes:
+        peer_id: The client's peer ID.
+        incarnation: Random bytes that identify the client's running process.
+        addresses: The multiaddrs at which the client listens.
+        signature: The client's signature of the server's certificate and nonce.
+        resumes: To continue a relayed connection on this stream, the nonce with which that connection began.
+        release: The client's version of Hydra.
+        member_pass: On a hosted network, a member's signature of the client's peer ID.
     """
 
     peer_id: Annotated[str, msgspec.Meta(max_length=64)]
@@ -202,7 +224,13 @@ class Proof(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HandshakeResult(msgspec.Struct, frozen=True, array_like=True):
-    """The server's response: its pass on success, otherwise the error's class name and message."""
+    """The last message of the handshake between two peers, in which the dialed peer accepts or refuses the connection.
+
+    Attributes:
+        refusal: The class name of the error, or "" if the connection is accepted.
+        text: The error's message.
+        member_pass: On a hosted network, a member's signature of the dialed peer's ID.
+    """
 
     refusal: str = ""
     text: str = ""
@@ -217,20 +245,38 @@ Part = TypeVar("Part", Challenge, Proof, HandshakeResult)
 
 
 def statement(server: bytes, nonce: bytes, incarnation: bytes) -> bytes:
-    """Return the bytes a client signs. `server` is the certificate fingerprint; all parts have fixed sizes."""
+    """Return the bytes that a dialing peer signs in the handshake.
+
+    `server` is the fingerprint of the other's certificate.
+
+    All parts have fixed sizes, so their concatenation is unambiguous.
+    """
     return server + nonce + incarnation
 
 
 def prove(
     identity: Identity, server: bytes, nonce: bytes, incarnation: bytes, addresses: Sequence[PeerAddress]
 ) -> Proof:
+    """Return the handshake message with which a dialing peer proves that it owns `identity`.
+
+    Args:
+        identity: The dialing peer's key pair.
+        server: The fingerprint of the dialed peer's certificate.
+        nonce: The nonce of that peer's challenge.
+        incarnation: The random bytes that identify this process.
+        addresses: The addresses to advertise.
+    """
     signature = identity.sign(statement(server, nonce, incarnation), domain=DOMAIN)
     texts = [str(address) for address in addresses[:MAX_ADDRESSES]]
     return Proof(identity.peer_id, incarnation, texts, signature, release=release.current())
 
 
 def check(proof: Proof, server: bytes, nonce: bytes) -> tuple[PeerId, list[PeerAddress]]:
-    """Verify a proof and return the client's peer ID and advertised addresses. Raises HandshakeFailedError."""
+    """Verify a dialing peer's handshake message, and return its peer ID and the addresses that it advertises.
+
+    `server` is the fingerprint of this node's certificate, and `nonce` that of its challenge. Raises
+    HandshakeFailedError.
+    """
     if not verify(proof.peer_id, statement(server, nonce, proof.incarnation), proof.signature, domain=DOMAIN):
         raise HandshakeFailedError("the client's signature is invalid for this connection")
     peer_id = PeerId(proof.peer_id)
@@ -244,10 +290,12 @@ def check(proof: Proof, server: bytes, nonce: bytes) -> tuple[PeerId, list[PeerA
 
 
 def refusal_of(error: PeerError) -> HandshakeResult:
+    """Return the handshake message that tells a dialing peer why its connection is refused."""
     return HandshakeResult(type(error).__name__, error.what)
 
 
 def refusal_error(result: HandshakeResult, peer_id: PeerId) -> HandshakeFailedError:
+    """Return the exception to raise for the handshake message in which the peer `peer_id` has refused a connection."""
     kinds = {kind.__name__: kind for kind in (DuplicateConnectionError, NotAdmittedError)}
     kind = kinds.get(result.refusal, HandshakeFailedError)
     return kind(f"peer {peer_id} refused the connection: {result.text[:256]}")

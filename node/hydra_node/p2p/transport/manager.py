@@ -59,19 +59,22 @@ SHUTDOWN_SECONDS = 1.0
 
 
 class Transport:
-    """All connections of one node.
+    """A node's connection manager: it listens, dials, authenticates, and keeps one connection to each peer.
 
     Args:
         identity: The key that this node authenticates with.
         peerstore: Learns the addresses that peers advertise, and those that worked.
-        membership: On a hosted network, this node's. Only the peers of members can then connect, in either direction.
+        membership: This node's credentials for a hosted network. Only the peers of members can then connect, in either
+            direction.
 
     Attributes:
-        admission: The members of a hosted network, or None if anybody may connect.
-        handlers: The handler of each protocol.
+        admission: The member list of a hosted network, or None if anybody may connect.
+        handlers: The request handler of each protocol.
         addresses: The addresses that this node advertises.
-        incarnation: Random bytes that tell this run from others; see `handshake`.
+        incarnation: Random bytes that tell this process from others with the same key; see `handshake`.
         on_relayed: Runs for each connection that this node has dialed through a relay, at most until it closes.
+        listener: Accepts TCP connections.
+        circuits: This node's ends of relayed connections.
     """
 
     def __init__(self, identity: Identity, peerstore: PeerStore, membership: Membership | None = None) -> None:
@@ -99,9 +102,12 @@ class Transport:
         self.circuits = Circuits(self.connection, self._tasks, self.accept, self.charge_handshake)
 
     def share_port(self, protocol: str, authenticate: Callable[[TlsStream], Awaitable[None]]) -> None:
-        """Pass the clients that choose `protocol` with ALPN to `authenticate`, so that one open port serves both.
+        """Serve another TLS protocol on this peer's port, so that a router needs to forward only one.
 
-        It runs within the listener's limits on time and number. Unless it raises, it owns the stream.
+        Args:
+            protocol: The name that clients of the other protocol send with ALPN.
+            authenticate: Receives the TLS stream of each such client, under the listener's limits on the time and the
+                number of handshakes. Unless it raises, it owns the stream.
         """
         self._other_protocols[protocol] = authenticate
         self._server_tls.set_alpn_protocols(list(self._other_protocols))
@@ -117,15 +123,19 @@ class Transport:
         return "" if connection is None else connection.host
 
     def owner_of(self, peer_id: PeerId) -> str:
-        """Return the name under which a peer counts toward limits, or "" if that is unknown, as behind a relay.
+        """Return the group whose resource limits a peer shares, or "" if that is unknown, as behind a relay.
 
-        Peer IDs are free. So this is the peer's member on a hosted network, and its subnet on any other.
+        Limits cannot apply to peer IDs, which cost nothing. So the group is the peer's member on a hosted network, and
+        its IP subnet on any other.
         """
         connection = self.connection(peer_id)
         return "" if connection is None else self._owner_of(connection)
 
     def charge_handshake(self, peer_id: PeerId) -> None:
-        """Count a request that starts a TLS handshake. Raises PeerBusyError if the peer's owner sends too many."""
+        """Apply the rate limit to a peer's request that makes this node start a TLS handshake, such as a dial-back.
+
+        Raises PeerBusyError if the peer's subnet, or its member of a hosted network, sends too many.
+        """
         if not self._handshake_rate.allow(self.owner_of(peer_id), time.monotonic()):
             raise PeerBusyError("too many requests for new connections", remedy="retry later")
 
@@ -135,6 +145,7 @@ class Transport:
 
     @property
     def peers(self) -> tuple[PeerId, ...]:
+        """The IDs of the connected peers."""
         return tuple(self._connections)
 
     def on_disconnect(self, callback: Callable[[PeerId], None]) -> Callable[[], None]:
@@ -174,7 +185,7 @@ class Transport:
                 await arrival.wait()
 
     async def keep_alive(self) -> None:
-        """Ping idle peers, and drop those that stay silent or hoard memory, until canceled."""
+        """Ping idle peers, and disconnect those that stay silent or make this node buffer too much, until canceled."""
         while True:
             due = time.monotonic() + KEEPALIVE_SECONDS
             await asyncio.sleep(KEEPALIVE_SECONDS)
@@ -222,9 +233,13 @@ class Transport:
     # Inbound connections
 
     async def accept(self, sock: socket.socket, relay: PeerId | None = None, subnet: str = "") -> None:
-        """Act as the server of a socket that the listener did not accept: a circuit of `relay`, or a punched hole.
+        """Run the server's side of the handshake on a socket that did not come from this node's listening port.
 
-        A stream from the proxy of a hosted network has the host itself as its `relay`, and a known `subnet`.
+        Args:
+            sock: The end of a relayed connection, a socket from hole punching, or a stream from a hosted network's
+                proxy.
+            relay: The peer that relays the connection, if any. For a stream from the proxy, this is the host itself.
+            subnet: The caller's subnet, if it is known, for the limit on unfinished handshakes.
         """
         await self.listener.admit(partial(self._authenticate_client, sock, relay), subnet)
 
@@ -262,6 +277,7 @@ class Transport:
             self._connections[peer_id].move_to(tls)
         else:
             self._establish(tls, peer_id, nonce, proof.release, dialed=None, member_pass=proof.member_pass)
+        # A remote peer's loopback addresses would make this node dial services on its own machine.
         on_this_machine = bool(tls.host) and is_loopback(tls.host)
         self._peerstore.update([address for address in addresses if on_this_machine or is_routable(address.host)])
 
@@ -269,12 +285,14 @@ class Transport:
         self._drop(self._connections[peer_id], "the host has removed its member")
 
     def _check_inbound(self, peer_id: PeerId, incarnation: bytes) -> None:
+        """Raise HandshakeFailedError if an inbound connection loses the tie-break against this node's own dial."""
         if peer_id == self._identity.peer_id:
             raise HandshakeFailedError("a node cannot connect to itself")
         current = self._connections.get(peer_id)
         if self._identity.peer_id > peer_id:
             return
         if current is not None and current.dialed == incarnation and not current.closing:
+            # If that connection has in fact died, writing to it is what reveals that.
             current.ping()
             raise DuplicateConnectionError("an outbound connection is already established")
         if current is None and peer_id in self._committed:
@@ -449,13 +467,19 @@ class Transport:
     # Leaving a relay
 
     async def move_to_any(self, connection: Connection, addresses: Iterable[PeerAddress]) -> None:
-        """Continue a relayed connection at the first direct address that answers. Raises PeerError or OSError."""
+        """Move a relayed connection to the first direct address of its peer that answers, without losing a message.
+
+        Raises PeerError or OSError.
+        """
         address, tls = await self._open_first(addresses)
         self._peerstore.update([address])
         await self._move(connection, tls)
 
     async def move_to_socket(self, connection: Connection, sock: socket.socket) -> None:
-        """Continue a relayed connection on a socket that the peer passes to `accept`. Raises PeerError or OSError."""
+        """Move a relayed connection onto a direct socket to the same peer, as hole punching yields one.
+
+        The peer must pass its end of the socket to `accept`. Raises PeerError or OSError.
+        """
         async with asyncio.timeout(tcp.HANDSHAKE_SECONDS):
             tls = await TlsStream.connect(sock, connection.peer_id)
         await self._move(connection, tls)

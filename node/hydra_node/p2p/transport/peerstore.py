@@ -27,7 +27,11 @@ _unsaved: set[Path] = set()  # so that a full disk is reported once, and not at 
 
 
 class PeerStore:
-    """A bounded address book that evicts the least recently updated peers first."""
+    """The known addresses of other peers. When it is full, the peers that were updated least recently are forgotten.
+
+    Args:
+        file: The JSON file from which the addresses are loaded, and to which `save` writes them, if any.
+    """
 
     def __init__(self, file: Path | None = None) -> None:
         self._file = file
@@ -35,6 +39,7 @@ class PeerStore:
         self.add(read_addresses(file) if file else ())
 
     def add(self, addresses: Iterable[PeerAddress]) -> None:
+        """Remember addresses, each as the newest of its peer. Addresses with a DNS name are ignored."""
         for address in addresses:
             if is_name(address.host):  # only the user may make this node query the DNS
                 continue
@@ -44,7 +49,7 @@ class PeerStore:
             self._peers.popitem(last=False)
 
     def update(self, own: Sequence[PeerAddress]) -> None:
-        """Store a peer's self-reported addresses (best first), replacing those that differ only in port."""
+        """Remember a peer's addresses, given best first, and forget older ones that differ from them only in port."""
         for address in reversed(own):
             others = tuple(old for old in self.get(address.peer_id) if old.route != address.route)
             self._peers[address.peer_id] = others
@@ -75,7 +80,10 @@ class PeerStore:
 
 
 def read_addresses(path: Path) -> list[PeerAddress]:
-    """Load saved addresses. A missing or corrupt file yields an empty list."""
+    """Return the peer addresses that a `PeerStore` has saved in a file.
+
+    A missing or corrupt file yields an empty list.
+    """
     return parse_addresses(read_state(path, list[str]) or [])
 
 
@@ -89,7 +97,10 @@ def parse_addresses(texts: Iterable[str]) -> list[PeerAddress]:
 
 
 def read_state(path: Path, kind: type[T]) -> T | None:
-    """Read what an earlier run has saved, or return None if the file is missing or corrupt."""
+    """Read a JSON file that `save_state` has written, as a value of type `kind`.
+
+    Return None if it is missing or corrupt.
+    """
     try:
         return msgspec.json.decode(path.read_bytes(), type=kind)
     except (OSError, ValueError, msgspec.DecodeError, RecursionError):
@@ -97,7 +108,10 @@ def read_state(path: Path, kind: type[T]) -> T | None:
 
 
 def save_state(path: Path, value: object) -> None:
-    """Replace a JSON file atomically, if its content changes. A node can run without it, so a failure only warns."""
+    """Write `value` to a JSON file atomically, unless the file already holds it. A failure is only logged.
+
+    This is for state without which a node can still run, such as the addresses of its peers.
+    """
     content = msgspec.json.encode(value)
     try:
         if path.exists() and path.read_bytes() == content:

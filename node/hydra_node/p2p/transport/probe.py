@@ -16,7 +16,7 @@ from hydra_node.p2p.transport.handshake import TlsStream
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """What a peer tells every caller.
+    """What this node has learned from a test connection to a peer's port.
 
     Attributes:
         observed: This machine's address as the peer sees it.
@@ -28,14 +28,21 @@ class Probe:
 
 
 async def probe(endpoint: Endpoint, expected: PeerId) -> Probe:
-    """Visit the peer `expected`. Raises PeerUnreachableError, which names the cause."""
+    """Test that the peer `expected` answers at `endpoint`, and return how it sees this machine's address and clock.
+
+    The handshake is not completed, so the peer does not count this node as connected. Raises PeerUnreachableError,
+    which names the cause.
+    """
     async with open_probe(endpoint, expected) as result:
         return result
 
 
 @contextlib.asynccontextmanager
 async def open_probe(endpoint: Endpoint, expected: PeerId, source: Endpoint | None = None) -> AsyncIterator[Probe]:
-    """Like `probe`, but call from the port `source`, and stay connected within the context."""
+    """Open a test connection to the peer `expected`, yield what it reports, and stay connected until the block ends.
+
+    `source` is the local port to call from, whose public address hole punching needs. Raises PeerUnreachableError.
+    """
     with contextlib.ExitStack() as stack:
         try:
             async with asyncio.timeout(tcp.CONNECT_SECONDS):

@@ -18,12 +18,15 @@ REQUESTS_PER_SECOND = 100.0
 BURST = 400.0
 BYTES_PER_TOKEN = 1000
 THIS_MACHINE = ("127.0.0.1", "::1")
-"""The subnets of the peers that run on this machine. Tests and devnets run hundreds, so rates do not apply to them."""
+"""The names that `subnet_of` gives to loopback.
+
+Tests and devnets run hundreds of peers there, so no rate limit applies.
+"""
 _LINK_PREFIX_BYTES = 8
 
 
 def subnet_of(host: str) -> str:
-    """Return the name under which an IP address counts toward any limit, or "" if the address is invalid.
+    """Return the name of the subnet whose resource limits an IP address shares, or "" if the address is invalid.
 
     One party on the internet easily has a whole /24 (IPv4) or /48 (IPv6), so such a prefix counts as one. In a local
     network, that would let one machine use up the share of a whole classroom, so there each address counts by itself,
@@ -57,18 +60,24 @@ def _own_links() -> set[bytes]:
 
 
 def subnet_to_evict(counts: Mapping[str, int], newcomer: str) -> str:
-    """Return the subnet that must give up an entry for the subnet `newcomer`, or "" if there is none.
+    """Choose the subnet that loses an entry of a full table, so that the subnet `newcomer` can add one.
 
-    This is the subnet with the highest count, provided it would still have as many entries as the newcomer's.
+    Args:
+        counts: How many entries, such as connections or records, each subnet has.
+        newcomer: The subnet that wants to add an entry.
+
+    Returns:
+        The subnet with the most entries, provided that it would still have as many as the newcomer. Otherwise "".
     """
     largest = max((name for name in counts if name), key=lambda name: counts[name], default="")
     return largest if largest and counts[largest] > counts.get(newcomer, 0) + 1 else ""
 
 
 class Cookies:
-    """Stateless source address validation. A cookie is a keyed hash of address and time.
+    """Issues and checks the tokens with which the sender of a UDP request proves that its source address is not forged.
 
-    Large responses require a valid cookie, so a request with a spoofed source cannot be used for amplification.
+    A cookie is a keyed hash of the address and the time, so nothing is stored. Large responses require a valid cookie,
+    so a request with a spoofed source cannot be used for amplification.
     """
 
     def __init__(self) -> None:
@@ -89,13 +98,16 @@ class Cookies:
 
 
 class RateLimit:
-    """One token bucket per source subnet. `THIS_MACHINE` and the unknown subnet "" are exempt."""
+    """Limits each subnet to 100 requests a second, after a burst of 400, with a token bucket.
+
+    Loopback and the unknown subnet "" are exempt.
+    """
 
     def __init__(self) -> None:
         self._buckets = FIFOCache[str, tuple[float, float]](MAX_SOURCES)
 
     def allow(self, subnet: str, now: float) -> bool:
-        """Take a token for a request from `subnet`, returning False if none is left."""
+        """Count a request from `subnet` at the time `now`, in seconds, and return whether the limit allows it."""
         if not subnet or subnet in THIS_MACHINE:
             return True
         left, at = self._buckets.pop(subnet, (BURST, now))
@@ -107,7 +119,7 @@ class RateLimit:
         return admitted
 
     def charge(self, subnet: str, size: int) -> None:
-        """Take further tokens for `size` bytes in the response to a request that was allowed."""
+        """Count a response of `size` bytes against a subnet's rate limit, as one more request for each 1,000 bytes."""
         if subnet in self._buckets:
             left, at = self._buckets[subnet]
             self._buckets[subnet] = (left - size / BYTES_PER_TOKEN, at)

@@ -35,7 +35,7 @@ CHUNK_TIMEOUT = 30.0
 """Round-trip timeout of one chunk, in seconds."""
 CHUNK = 64 * 1024
 MAX_IN_FLIGHT = 8
-"""Maximum chunks in flight per direction."""
+"""The most unacknowledged chunks in each direction of a circuit, which is its flow-control window."""
 MAX_CIRCUITS = 256
 """The most circuits in each direction. Dialed ones count separately, so that an inbound flood cannot close them."""
 MAX_CIRCUITS_PER_PEER = 4
@@ -49,7 +49,13 @@ Circuit = tuple[PeerId, str, bytes]
 
 
 class RelayHeader(msgspec.Struct, frozen=True, array_like=True):
-    """A chunk's destination (toward the relay) or source (from the relay), circuit ID and sequence number."""
+    """The header of one chunk of a relayed connection (a *circuit*).
+
+    Attributes:
+        peer: The destination on the way to the relay, and the source on the way from it.
+        circuit: The random ID of the relayed connection.
+        number: The chunk's sequence number. Chunk 0 opens the circuit.
+    """
 
     peer: Annotated[str, msgspec.Meta(max_length=64)]
     circuit: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
@@ -57,7 +63,7 @@ class RelayHeader(msgspec.Struct, frozen=True, array_like=True):
 
 
 def decode(message: Message) -> RelayHeader:
-    """Decode a chunk's header. Raises MalformedFrameError, also if the chunk is oversized."""
+    """Return the header of a chunk of relayed traffic. Raises MalformedFrameError, also if the chunk is too large."""
     if len(message.payload) > MAX_CHUNK:
         raise MalformedFrameError(
             f"relay chunk too large: {len(message.payload)} bytes", expected=f"at most {MAX_CHUNK}"
@@ -66,9 +72,13 @@ def decode(message: Message) -> RelayHeader:
 
 
 class Relay:
-    """Server for `relay/1`. `rate` is the total limit in bytes per second; 0 disables relaying.
+    """Forwards encrypted traffic between two peers that cannot connect directly, but are both connected to this node.
 
-    Peers of one `origin` share a turn. `charge` is called with the sender of each new circuit, and may refuse it.
+    Args:
+        connection: Returns the open connection to a peer, if any.
+        rate: The limit on all relayed traffic, in bytes per second; 0 disables relaying.
+        origin: Returns the name of a peer's queue. Peers with the same name share one turn at the bandwidth.
+        charge: Called with the sender of each new relayed connection. It raises to refuse it.
 
     Attributes:
         uploads: The limit on all that the node uploads, of which relaying is a part.
@@ -95,7 +105,10 @@ class Relay:
                     log.info("relayed %d bytes between other peers", self.bytes_relayed - before)
 
     async def serve(self, sender: PeerId, message: Message) -> None:
-        """Forward a chunk and await its receipt. Raises NotRelayedError, PeerBusyError or MalformedFrameError."""
+        """Forward one chunk of relayed traffic to its destination, and wait until that has acknowledged it.
+
+        Raises NotRelayedError, PeerBusyError or MalformedFrameError.
+        """
         routing = decode(message)
         if not self.enabled:
             raise NotRelayedError("relaying is disabled on this peer", remedy="choose another relay")
@@ -171,10 +184,13 @@ class _Endpoint:
 
 
 class Circuits:
-    """All relayed connections that terminate at this node.
+    """This node's ends of the connections that pass through a relay (*circuits*). Each one appears as a local socket.
 
-    `connection` returns the open connection to a relay, if any. `accept(socket, relay)` receives each inbound circuit.
-    `charge` is called with the relay of each inbound circuit before that, and may refuse it.
+    Args:
+        connection: Returns the open connection to a relay, if any.
+        tasks: Runs the background work.
+        accept: Called with the socket and the relay of each circuit that another peer opens.
+        charge: Called with the relay before `accept`. It raises to refuse the circuit.
     """
 
     def __init__(
@@ -205,7 +221,10 @@ class Circuits:
         return near
 
     async def on_message(self, relay: PeerId, message: Message) -> None:
-        """Handle `relayed/1`. Chunk 0 opens a circuit, and later chunks carry its data."""
+        """Handle a chunk that `relay` has forwarded to this node.
+
+        Chunk 0 opens a connection, and later ones carry its data.
+        """
         routing = decode(message)
         circuit = (relay, routing.peer, routing.circuit)
         end = self._endpoints.get(circuit)
@@ -221,7 +240,7 @@ class Circuits:
             await end.on_message(routing.number, message.payload)
 
     def disconnected(self, relay: PeerId) -> None:
-        """Close all circuits through a disconnected relay."""
+        """Close all of this node's connections that pass through `relay`, because that peer has disconnected."""
         for circuit, task in list(self._running.items()):
             if circuit[0] == relay:
                 task.cancel()

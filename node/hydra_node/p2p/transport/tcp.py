@@ -28,10 +28,11 @@ _TCP_RTO_MAX_MS = 44  # Linux 6.15 and later
 
 
 def tune_tcp(connection: socket.socket) -> None:
-    """Use BBR and cap the retransmission timeout, each if the kernel offers it to this user.
+    """Tune a TCP socket for training traffic: no Nagle delay and, on Linux, BBR and short retransmissions.
 
-    CUBIC and Reno repeat slow start after every idle period, which costs several round trips in each training step.
-    The timeout doubles during an outage, so a connection would stay silent for up to as long again, or two minutes.
+    CUBIC and Reno repeat slow start after every idle period, which costs several round trips in each training step. The
+    retransmission timeout doubles during an outage, so without a cap a connection would stay silent for up to as long
+    again, or two minutes.
     """
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # unlike uvloop, asyncio skips accepted sockets
     if sys.platform == "linux":
@@ -50,7 +51,10 @@ def _new_socket(host: str) -> socket.socket:
 
 
 def shared_socket(local: Endpoint) -> socket.socket:
-    """Return a socket bound to a port that further such sockets can bind too. Raises OSError."""
+    """Return a TCP socket bound to a local port that further sockets can bind too, as hole punching needs.
+
+    Raises OSError.
+    """
     sock = _new_socket(local.host)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -64,7 +68,10 @@ def shared_socket(local: Endpoint) -> socket.socket:
 
 
 async def connected_socket(host: str, port: int, source: Endpoint | None = None) -> socket.socket:
-    """Open a TCP connection to an IP literal, from any port or from the shared port `source`. Raises OSError."""
+    """Open a non-blocking TCP connection to an IP address. Raises OSError.
+
+    `source` is a local port to call from, which `shared_socket` has reserved. By default, any port is used.
+    """
     sock = _new_socket(host) if source is None else shared_socket(source)
     try:
         await asyncio.get_running_loop().sock_connect(sock, (host, port))
@@ -105,7 +112,10 @@ class Listener:
         await self._tasks.close()
 
     async def admit(self, authenticate: Callable[[], Awaitable[None]], subnet: str = "") -> None:
-        """Authenticate a client within the limits. Its `subnet` is empty if it came by way of a relay."""
+        """Run one client's handshake, `authenticate`, under the limits on unfinished handshakes.
+
+        A failed handshake is only logged. `subnet` is the client's, and is empty if it came through a relay.
+        """
         deadline = asyncio.timeout(HANDSHAKE_SECONDS)
         try:
             async with deadline:

@@ -12,11 +12,18 @@ MAX_QUEUE_DELAY = 8.0
 BURST_SECONDS = 0.05
 """Burst allowed after an idle period, in seconds at the configured rate."""
 BULK = PeerId("bulk")
-"""The queue of all bulk transfers. Under contention it gets half of the rate, however many peers request blocks."""
+"""Stands in for a peer to name the upload queue of gradients and other bulk payloads.
+
+Under contention that queue gets half of the rate, however many peers request blocks.
+"""
 
 
 class FairQueue:
-    """Sans-IO round-robin queue over peers. `rate` is in bytes per second (None: unlimited), `now` in seconds."""
+    """Decides whose upload goes next under a rate limit, by letting peers take turns. It has no I/O and no clock.
+
+    `rate` is in bytes per second, or None for no limit. A *ticket* is any object by which the caller recognizes a
+    request, and `now` is in seconds.
+    """
 
     def __init__(self, rate: float | None) -> None:
         self.rate = rate
@@ -28,7 +35,10 @@ class FairQueue:
         return sum(map(len, self._waiting.values()))
 
     def add(self, peer: str, size: int, ticket: object) -> None:
-        """Queue a request for `size` bytes. Raises PeerBusyError if the peer's backlog exceeds MAX_QUEUE_DELAY."""
+        """Queue an upload of `size` bytes to `peer`, which `next` will return as `ticket`.
+
+        Raises PeerBusyError if the peer's earlier uploads would delay it by more than MAX_QUEUE_DELAY.
+        """
         waiting = self._waiting.setdefault(peer, {})
         bytes_ahead = sum(waiting.values()) * len(self._waiting)  # every other peer gets as many turns
         if self.rate is not None and peer != BULK and bytes_ahead / self.rate > MAX_QUEUE_DELAY:
@@ -36,22 +46,26 @@ class FairQueue:
         waiting[ticket] = size
 
     def remove(self, peer: str, ticket: object) -> None:
-        """Remove a request if it is still queued."""
+        """Remove an upload from a peer's queue, if it is still waiting."""
         waiting = self._waiting.get(peer, {})
         waiting.pop(ticket, None)
         if not waiting:
             self._waiting.pop(peer, None)
 
     def delay(self, now: float) -> float:
-        """Return the seconds until the next request may be served."""
+        """Return the seconds until the rate limit allows the next upload."""
         return max(0.0, self._free_at - now)
 
     def next(self, now: float) -> object | None:
-        """Pop the next ticket, or return None if the queue is empty or rate-limited."""
+        """Remove the upload whose turn it is, and return its ticket.
+
+        Return None if none waits, or the rate allows none yet.
+        """
         if not self._waiting or self.delay(now) > 0:
             return None
         contended = BULK in self._waiting and len(self._waiting) > 1
         if contended:
+            # Turns alone would count requests, which differ in size. The deficit counts bytes, so each side gets half.
             self._waiting.move_to_end(BULK, last=self._bulk_deficit < 0)
         peer, waiting = self._waiting.popitem(last=False)
         ticket = next(iter(waiting))
@@ -66,7 +80,16 @@ class FairQueue:
 
 
 class UploadScheduler:
-    """An asyncio driver for FairQueue. `sent` counts the bytes granted. Peers of one `origin` share a turn."""
+    """Limits a node's upload rate, and shares it fairly among peers. A sender awaits `acquire` before each upload.
+
+    Args:
+        rate: The limit in bytes per second, or None for none.
+        origin: Returns the name of a peer's queue. Peers with the same name share one turn.
+
+    Attributes:
+        sent: The bytes that have been allowed so far.
+        limited: Whether there is a limit.
+    """
 
     def __init__(self, rate: float | None = None, origin: Callable[[PeerId], str] = str) -> None:
         self._origin = origin
@@ -76,7 +99,7 @@ class UploadScheduler:
         self._timer: asyncio.TimerHandle | None = None
 
     def set_rate(self, rate: float | None) -> None:
-        """Change the limit, in bytes per second, from the next grant on."""
+        """Change the upload limit, in bytes per second, or lift it with None. It applies from the next upload on."""
         self.limited = rate is not None
         self._queue.rate = rate
 
