@@ -1,11 +1,13 @@
-"""The background process of a wallet's node. It performs the wallet's duties, and trains if it is enrolled to.
+"""The background process of a wallet's node, which does what the wallet's jobs need and can train in spare time.
 
-Start with `background`, which starts and stops the process, and `__main__`, which is the process. `duties` reveals
-data, claims rewards and fetches results. `onboarding` stakes, and saves the `enrollment` that allows training.
-`leaving` undoes all that.
+Start with `background`, which starts and stops the process, and `__main__`, which is the process. Its `duties` are to
+reveal submitted data, claim rewards and fetch results. `onboarding` makes a computer a volunteer: it stakes, and saves
+the `enrollment` that allows training. `saved_password` lets the process start at login, and `offboarding` undoes all
+that.
 
-Every trainer, also one in the foreground, has a `governor`. It applies the owner's limits and `pause`, and publishes
-the trainer's `activity`. These are files, so each side works whether or not the other is running.
+`training` starts a trainer, also one in the foreground. Its `governor` applies the owner's limits, a `pause` and the
+`owner_load`, and publishes the trainer's `activity`, from which `earnings` are estimated. The pause and the activity
+are files, so the trainer and the commands work whether or not the other is running.
 """
 
 from pathlib import Path
@@ -14,5 +16,5 @@ LOG_FILE = "daemon.log"  # in the node's data directory
 
 
 def volunteer_folder(home: Path) -> Path:
-    """Return the directory of the pause, the trainers' reports, the enrollment and the enrolled daemon's record."""
+    """Return the directory in Hydra's `home` that holds the state of background training, such as a pause."""
     return home / "volunteer"

@@ -49,13 +49,22 @@ _log = logging.getLogger("hydra_node.daemon")
 
 @dataclass(frozen=True)
 class EnrolledDaemon:
-    """The enrolled daemon, which serves and trains as the `enrollment` of `home` allows."""
+    """The daemon of a computer that volunteers. It runs the wallet's node, and trains if the owner has agreed to that.
+
+    Attributes:
+        home: Hydra's home directory.
+        enrollment: The saved wallet, network and options to use.
+    """
 
     home: Path
     enrollment: Enrollment
 
     def run(self, password_file: Path | None) -> None:
-        """Run until interrupted. Without any password file, a wallet's password comes from the keyring."""
+        """Serve, and train if enrolled to, until interrupted. After a failure, start again in 30 seconds.
+
+        A wallet's password comes from `password_file`, or else from the configured file, or else from the system's
+        keyring.
+        """
         password = None
         try:
             if self.enrollment.trains:
@@ -108,13 +117,19 @@ class EnrolledDaemon:
         return trainer
 
     def on_event(self, event: Event) -> None:
-        """Log one of the trainer's events, and pause after a failed audit."""
+        """Log an event of the trainer.
+
+        If it says that validators have found a wrong result, pause this computer's training.
+        """
         _log_event(event)
         if isinstance(event, Notice) and event.topic in (Topic.EXPELLED, Topic.BANNED):
             self._pause_after_audit(event.job)
 
     def review_audits(self, reader: ChainClient) -> None:
-        """Pause if the wallet was slashed while the computer was off. No trainer returns to such a job to say so."""
+        """Pause this computer's training if validators have banned its wallet from a job while it was off.
+
+        No trainer returns to such a job, so no event would report the ban.
+        """
         unfinished = Activity.starting(self.home, self.enrollment.wallet, volunteer_folder(self.home)).jobs
         for job_id in unfinished:
             if reader.training.trainer(job_id, self.enrollment.address).banned:

@@ -1,4 +1,4 @@
-"""What each trainer of a home is doing, in a file that `volunteer status` and the dashboard read."""
+"""What each trainer on this computer is doing, kept in files that `volunteer status` and the dashboard read."""
 
 import contextlib
 import logging
@@ -26,7 +26,7 @@ _log = logging.getLogger(__name__)
 
 
 class TrainerState(StrEnum):
-    """What a trainer is doing."""
+    """What a trainer is doing, as `volunteer status` shows it."""
 
     STOPPED = auto()
     WAITING = auto()
@@ -36,7 +36,14 @@ class TrainerState(StrEnum):
 
 
 class JobActivity(msgspec.Struct, frozen=True):
-    """A job that is at `step` of its `steps`, in which a trainer has computed `samples` for `rate_wei` each."""
+    """A trainer's progress in one unfinished job.
+
+    Attributes:
+        steps: The job's total steps.
+        rate_wei: The pay for each sample.
+        step: The steps that the job has completed.
+        samples: The samples that this trainer has been credited with.
+    """
 
     steps: int
     rate_wei: int
@@ -67,12 +74,17 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def starting(cls, home: Path, wallet: str, folder: Path) -> Self:
-        """Return this process's first report. It keeps the wallet's unfinished jobs, whose pay is still pending."""
+        """Return the status report with which a trainer in this process begins.
+
+        `folder` is where the process is registered.
+
+        It takes over the unfinished jobs of the wallet's last report, whose pay is still pending.
+        """
         jobs = next((each.jobs for each in read_all(home) if each.wallet == wallet), {})
         return cls(wallet=wallet, pid=os.getpid(), folder=str(folder), jobs=jobs)
 
     def after(self, event: Event) -> Self:
-        """Return the activity that follows from one of the trainer's events."""
+        """Return a copy of this status report that is updated with one of the trainer's events."""
         if isinstance(event, events.Step):
             return self._after_step(event)
         text = str(event)[:MAX_MESSAGE_LENGTH]
@@ -122,7 +134,10 @@ def _state_after(event: Event) -> TrainerState | None:
 
 
 def publish(home: Path, activity: Activity) -> None:
-    """Replace a trainer's report. A failure is only logged, since training does not depend on it."""
+    """Write a trainer's status report to its file in `home`.
+
+    A failure is only logged, since training needs no report.
+    """
     try:
         folder = private_directory(volunteer_folder(home) / "trainers")
         write_private(folder / f"{activity.wallet}.json", msgspec.json.encode(activity))
@@ -131,7 +146,10 @@ def publish(home: Path, activity: Activity) -> None:
 
 
 def read_all(home: Path) -> list[Activity]:
-    """Return the reports of all wallets that have trained in a home, by name."""
+    """Return the latest status report of each wallet that has trained in `home`, ordered by the wallet's name.
+
+    A trainer whose process has died is reported as stopped.
+    """
     found = []
     for file in sorted(volunteer_folder(home).glob("trainers/*.json")):
         with contextlib.suppress(ValueError, RecursionError):  # damaged, or of another release; a start replaces it

@@ -1,6 +1,7 @@
-"""Start and stop the daemon. This module is also the `Daemon` that a `Session` offers to workflows.
+"""Starts and stops the daemon, the background process that serves a wallet's jobs and can train.
 
-Every command imports it, so the duties and the peer-to-peer stack are imported only when they run.
+This module also implements the protocol `session.session.Daemon`. Every command imports it, so the duties and the
+peer-to-peer stack are imported only when they run.
 """
 
 import contextlib
@@ -36,7 +37,7 @@ STOP_SECONDS = 300.0  # a trainer first hands its work over
 
 
 class Mode(StrEnum):
-    """Why a daemon runs. Only ENROLLED reads the enrollment, so no other mode can train."""
+    """Why the background daemon runs, which decides when it exits and whether it may train. Only ENROLLED can train."""
 
     ON_DEMAND = auto()  # left by a command, and exits when no duty is left
     SERVE = auto()  # also relays for peers, until it is stopped
@@ -44,19 +45,22 @@ class Mode(StrEnum):
 
 
 def command(home: Path, mode: Mode = Mode.ENROLLED) -> list[str]:
-    """Return the daemon's command line."""
+    """Return the command line that runs the background daemon for Hydra's `home`."""
     return python_command("-m", "hydra_node.daemon", str(home), mode)
 
 
 def login_entry(home: Path) -> autostart.LoginEntry:
-    """Return the entry that starts the enrolled daemon at login, which need not exist."""
+    """Return the operating system's autostart entry for the volunteer of `home`, whether or not it is installed."""
     # Each home has its own, so that trying out another network leaves the first one's in place.
     digest = hashlib.sha256(bytes(home.resolve())).hexdigest()
     return autostart.login_entry(f"hydra-volunteer-{digest[:8]}")
 
 
 def spawn(session: Session, mode: Mode, password: Password | None) -> supervisor.Child:
-    """Start a daemon that outlives this process, without waiting for it. The `password` goes through a pipe."""
+    """Start the background daemon as a process that outlives this one, without waiting until it is ready.
+
+    The wallet's `password` goes through a pipe, since other users can see a process's arguments.
+    """
     folder = WalletNode(session).folder
     config = replace(session.config, wallet=session.wallet_name if acts_for_wallet(session) else "", data_dir=folder)
     settings = config.environment()  # not arguments, since the RPC URL may hold an API key
@@ -72,7 +76,10 @@ def spawn(session: Session, mode: Mode, password: Password | None) -> supervisor
 
 
 def ensure_running(session: Session, mode: Mode = Mode.ON_DEMAND) -> ProcessRecord:
-    """Return the wallet's daemon. If there is none, start one and wait until it serves. Raises ProcessFailedError."""
+    """Return the record of the wallet's background daemon. If none runs, start one and wait until it serves peers.
+
+    Raises ProcessFailedError.
+    """
     folder = WalletNode(session).folder
     find = partial(find_daemon, folder)
     if record := find():
@@ -84,7 +91,7 @@ def ensure_running(session: Session, mode: Mode = Mode.ON_DEMAND) -> ProcessReco
 
 
 def acts_for_wallet(session: Session) -> bool:
-    """Return whether the node acts for a wallet, unlike a mere relay or bootstrap peer.
+    """Return whether the session's node signs for a wallet, unlike a mere relay or bootstrap peer.
 
     A wallet that is named but missing counts, so that a typing error fails instead of leaving data unrevealed.
     """
@@ -92,7 +99,7 @@ def acts_for_wallet(session: Session) -> bool:
 
 
 def serve(session: Session, mode: Mode = Mode.SERVE) -> Operation[None]:
-    """Run the wallet's node in this process, without training."""
+    """Start the wallet's node in a thread of this process, and return a handle on it. It does not train."""
     on_demand = mode is Mode.ON_DEMAND
     client = None
     if session.has_network:
@@ -104,19 +111,28 @@ def serve(session: Session, mode: Mode = Mode.SERVE) -> Operation[None]:
 async def perform_duties(
     session: Session, host: "Host", client: ChainClient, account: str, on_idle: Callable[[], None]
 ) -> None:
-    """Perform the duties of `account` in this process until canceled, and call `on_idle` whenever none is left."""
+    """In this process, do what the jobs of `account` need, such as revealing data and claiming rewards, until canceled.
+
+    `on_idle` is called whenever nothing is left to do.
+    """
     from hydra_node.daemon.duties import DutyRunner
 
     await retry_after_restore(lambda: DutyRunner(host, client, account, session.config).run(on_idle))
 
 
 def enrolled_pid(home: Path) -> int | None:
-    """Return the process ID of the home's enrolled daemon, even if it has not reached the chain yet."""
+    """Return the process ID of the daemon that volunteers for `home`, or None if it is not running.
+
+    It is found even before it has reached the chain.
+    """
     return next((each.pid for each in processes(volunteer_folder(home)).values()), None)
 
 
 def stop(folder: Path, which: Callable[[ProcessRecord], bool] = lambda _: True) -> int:
-    """Stop processes that are registered in `folder`, and return their number. Raises HydraError if one stays."""
+    """Ask the processes of the data directory `folder` that `which` selects to exit, wait, and return their number.
+
+    Raises HydraError if one still runs after five minutes.
+    """
     # They are asked and never killed, since a trainer among them must first leave its job.
     asked = request_stop(folder, which)
 
@@ -130,7 +146,10 @@ def stop(folder: Path, which: Callable[[ProcessRecord], bool] = lambda _: True) 
 
 
 def warn_unattended(session: Session, wallet: str) -> None:
-    """Say that nothing performs a wallet's duties. The chain is not asked, since a commitment may still be pending."""
+    """Warn the user that no background process now reveals the wallet's data or claims its rewards.
+
+    It warns without asking the chain whether there is such work, since a commitment may still be pending.
+    """
     session.note(
         f"warning: no daemon now reveals data, claims rewards or fetches results for the wallet {wallet}, "
         "and data that is not revealed in time loses its bond; "
@@ -141,7 +160,10 @@ def warn_unattended(session: Session, wallet: str) -> None:
 
 @contextlib.contextmanager
 def warn_if_daemon_lost(session: Session) -> Iterator[None]:
-    """Warn if the block stops the wallet's daemon, and then fails or is interrupted before another one runs."""
+    """Guard a block that replaces the wallet's daemon: if it fails, warn that the wallet's jobs may be unattended.
+
+    There is no warning if no daemon ran before, or on a hosted network.
+    """
     folder = WalletNode(session).folder
     earlier = find_daemon(folder)
     try:

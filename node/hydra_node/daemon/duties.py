@@ -1,4 +1,9 @@
-"""What a node does for its wallet's jobs. Duties follow from the chain and are idempotent, so a crash loses none."""
+"""A node's *duties*: what it does in the background for the jobs that its wallet takes part in.
+
+For a contributor, it reveals committed data in time, and later recovers the bond and claims the pay. For a trainer, it
+claims pay and frees the stake and the disk. For a sponsor, it follows the job and fetches the model or the dataset.
+Duties are derived from the chain and are safe to repeat, so a crash loses none.
+"""
 
 import asyncio
 import contextlib
@@ -48,7 +53,8 @@ MAX_FAILURES = 12  # about an hour of attempts, after which a duty no longer kee
 MAX_CONCURRENCY = 4  # for ended jobs, whose documents may have no provider
 SWEEP_SECONDS = 60.0
 DEVNET_GRACE_SECONDS = 30.0
-HEAD_START = 1 / 3  # of a window, in which an attending process reveals alone, so that gas is not paid twice
+HEAD_START = 1 / 3
+"""The share of the time allowed for a reveal in which it is left to a running command, so gas is not paid twice."""
 
 
 class DutyRole(StrEnum):
@@ -60,7 +66,7 @@ class DutyRole(StrEnum):
 
 
 class Duty(NamedTuple):
-    """A job that needs something from the wallet's node."""
+    """A job that needs background work from a wallet's node, such as claiming pay, and the wallet's role in it."""
 
     job: int
     role: DutyRole
@@ -68,7 +74,10 @@ class Duty(NamedTuple):
 
 @dataclass
 class DutyList:
-    """The duties of `account` on the client's chain. An empty file in the data directory marks each finished one."""
+    """Lists the jobs for which an account's node still has background work to do, according to the chain's events.
+
+    An empty file in the node's data directory marks each job whose work is finished.
+    """
 
     _folder: Path
     _client: ChainClient
@@ -83,7 +92,10 @@ class DutyList:
         return self._folder / "duties" / f"{network}-{self._account}{restores}"
 
     def pending(self) -> list[Duty]:
-        """Return the unfinished duties, as of the history's last refresh or poll. Blocking."""
+        """Return the jobs that still need work from this account, with its role in each. Blocking.
+
+        The result is as of the last refresh of the chain's events.
+        """
         changes = self._client.history.changes
         seen, duties = self._unfinished
         if changes != seen:
@@ -107,6 +119,7 @@ class DutyList:
         return sorted({Duty(job, role) for role, found in jobs.items() for job in found})
 
     def finish(self, duty: Duty) -> None:
+        """Record on disk that the work for a job is done, so that `pending` no longer lists it."""
         private_directory(self._done)
         self._marker(duty).touch()
 
@@ -125,11 +138,13 @@ def _marker_name(duty: Duty) -> str:
 
 
 class DutyRunner:
-    """Performs the duties of `account`. With a read-only client, those that need a signature stay pending.
+    """Does the background work for the jobs of `account`: it reveals data, claims rewards and fetches results.
+
+    With a read-only client, work that needs a signature stays pending.
 
     Attributes:
-        idle: Whether no duty is left or on its way, except for those that keep failing.
-        delayed_at: The monotonic time since which every poll has failed, or 0.
+        idle: Whether no work is left or on its way, except for what keeps failing.
+        delayed_at: The monotonic time since which every poll of the chain has failed, or 0.
     """
 
     def __init__(self, host: Host, client: ChainClient, account: str, config: Config) -> None:
@@ -152,7 +167,10 @@ class DutyRunner:
         self.delayed_at = 0.0
 
     async def run(self, on_idle: Callable[[], None] = lambda: None) -> None:
-        """Follow the chain and start each due duty, until canceled. Calls `on_idle` whenever `is_finished` holds."""
+        """Follow the chain and do each job's background work when it is due, until canceled.
+
+        `on_idle` is called whenever no work is left, or the local devnet has stopped.
+        """
         running: dict[Duty, asyncio.Task[None]] = {}
         async with self._tasks:
             while True:
@@ -320,7 +338,10 @@ class DutyRunner:
 
 
 def is_finished(duties: DutyRunner, client: ChainClient, rpc: str) -> bool:
-    """Return whether no duty is left, or a devnet on this machine has stopped. Any other outage is waited out."""
+    """Return whether an on-demand daemon may exit: it has no work left, or its local devnet has stopped.
+
+    Any other outage of the chain is waited out.
+    """
     loopback = not rpc or urlsplit(rpc).hostname in {"127.0.0.1", "::1", "localhost"}
     stopped = 0 < duties.delayed_at < time.monotonic() - DEVNET_GRACE_SECONDS
     is_devnet = client.deployment.chain_id in LOCAL_CHAINS and hosted_url.key_in(rpc) is None

@@ -10,9 +10,11 @@ from hydra_node.daemon.activity import Activity
 
 @dataclass(frozen=True)
 class Earning:
-    """The pay of one wallet in one job.
+    """The pay of one wallet for training in one job.
 
     Attributes:
+        job: The job's number.
+        wallet: The wallet's name.
         paid_wei: What has reached the wallet, according to the chain.
         pending_wei: The trainer's own count of what it is still owed, if validators confirm its work.
     """
@@ -24,12 +26,12 @@ class Earning:
 
 
 def earnings_of(history: EventStore, wallets: Mapping[str, str], trainers: Iterable[Activity]) -> list[Earning]:
-    """Return the pay in each job that the wallets have joined, newest first.
+    """Return the paid and the pending pay in each training job that the wallets have joined, newest job first.
 
     Args:
         history: The chain's events.
         wallets: The names of the wallets, by address.
-        trainers: Their trainers' reports.
+        trainers: The status reports of their trainers, which count the samples that are not paid yet.
     """
     worked = {
         (each.wallet, number): job.samples * job.rate_wei for each in trainers for number, job in each.jobs.items()

@@ -1,4 +1,7 @@
-"""What the owner has allowed the daemon to do, saved because a start at login has no options or variables."""
+"""The *enrollment*: the wallet, network and options with which a computer volunteers.
+
+It is saved in a file, because a daemon that starts at login gets no options or environment variables.
+"""
 
 from dataclasses import replace
 from pathlib import Path
@@ -17,9 +20,10 @@ _FILE = "enrollment.json"
 
 
 class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
-    """The wallet that volunteers, and its options.
+    """The saved choices with which a computer's background daemon runs: its wallet, its network, and whether it trains.
 
     Attributes:
+        wallet: The wallet's name.
         trains: Whether the owner has agreed to train. Otherwise, the daemon only serves.
         address: The wallet's address on this network.
         keyring_entry: The address in the wallet's file, under which its password is saved for all networks. It is empty
@@ -39,7 +43,7 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def of(cls, session: Session, *, trains: bool, min_pay_wei: int | None = None) -> Self:
-        """Return an enrollment for the session's wallet, network and settings."""
+        """Return the choices that make a background daemon use this session's wallet, network and settings."""
         return cls(
             wallet=session.wallet_name,
             trains=trains,
@@ -52,7 +56,10 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def load(cls, home: Path) -> Self | None:
-        """Return the enrollment of a home, if it has one. Raises HydraError if the file is damaged."""
+        """Read the background daemon's saved choices from `home`, or return None if the computer has never volunteered.
+
+        Raises HydraError if the file is damaged.
+        """
         path = volunteer_folder(home) / _FILE
         try:
             return msgspec.json.decode(read_shared(path), type=cls)
@@ -66,13 +73,16 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def lasting_password_file(config: Config) -> Path | None:
-    """Return the password file, unless it is a pipe, which a later process could not read."""
+    """Return the configured password file if a later process can read it, and None if it is a pipe or is not set."""
     file = config.password_file
     return file if file and file.is_file() else None
 
 
 def unsaved_settings(session: Session) -> dict[str, str]:
-    """Return the variables for those of a session's settings that differ from the file. The rest should follow it."""
+    """Return, as environment variables, the session's settings that differ from those in the configuration file.
+
+    The others are left out, so that the daemon follows later changes to that file.
+    """
     config = replace(session.config, password_file=lasting_password_file(session.config))
     from_file = Config.from_settings(settings.saved(config.home), home=config.home).environment()
     return {name: value for name, value in config.environment().items() if value != from_file[name]}

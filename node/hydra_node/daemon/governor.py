@@ -39,7 +39,7 @@ _log = logging.getLogger(__name__)
 
 
 def restriction(limits: Limits, now: datetime.time, *, is_on_battery: bool) -> str:
-    """Return why the hours or the power supply forbid training, or an empty string."""
+    """Return why the owner's limits forbid training at the local time `now` or on battery, or "" if they allow it."""
     if limits.hours is not None and now not in limits.hours:
         return f"it is outside the hours {limits.hours}"
     if is_on_battery and not limits.on_battery:
@@ -48,11 +48,14 @@ def restriction(limits: Limits, now: datetime.time, *, is_on_battery: bool) -> s
 
 
 class Governor:
-    """Follows the settings, the pause and the state of the computer for one trainer.
+    """Keeps one running trainer within its owner's limits, decides when it must pause, and publishes its status.
+
+    A trainer pauses if the owner has asked for that, outside the allowed hours, on battery, and while other programs
+    need the computer.
 
     Args:
         source: Where the limits are read at every check.
-        activity: The trainer's first report.
+        activity: The trainer's first status report.
     """
 
     def __init__(self, source: LimitSource, activity: Activity) -> None:
@@ -69,10 +72,11 @@ class Governor:
         self._observing = threading.Lock()
 
     def current_pause_reason(self) -> str:
+        """Return why the trainer should pause, as of the latest check, or "" if it may work."""
         return self._pause_reason
 
     def observe(self, event: Event) -> None:
-        """Take note of one of the trainer's events, in any thread."""
+        """Update the trainer's status report with one of its events. It is safe to call from any thread."""
         with self._observing:
             self._activity = self._activity.after(event)
             if isinstance(event, Step):
@@ -83,7 +87,10 @@ class Governor:
                 self._stage = _STAGES.get(event.topic, self._stage)
 
     def describe(self) -> list[Computer]:
-        """Return this computer's report for a host, which fills in the name."""
+        """Return this computer's state, such as training or paused and why, for the organizer of a hosted network.
+
+        The list has one entry. Its name is empty, since the network's host fills that in.
+        """
         state = ComputerState.TRAINING if self._activity.state is TrainerState.TRAINING else ComputerState.READY
         reason = self._stage
         if self._pause_reason:
@@ -96,7 +103,9 @@ class Governor:
 
     @contextlib.asynccontextmanager
     async def enforce_limits(self, apply: Callable[[Limits], None]) -> AsyncIterator[None]:
-        """Check before the context begins and regularly during it, and pass the limits to `apply` each time.
+        """During an `async with` block, reread the owner's limits every two seconds and pass them to `apply`.
+
+        The first check precedes the block. Each check also updates the reason to pause and the status report.
 
         Raises:
             InvalidConfigError: A limit is invalid at the start. Later, the last valid limits stay in force.

@@ -27,7 +27,10 @@ _STOPPING = Busy("stopping; a trainer first hands its last steps over to the val
 
 
 def leave(session: Session) -> Departure:
-    """Stop the wallet's work, recover its tokens, and report what is left. See `Client.leave`."""
+    """Leave a network: stop taking work, claim the wallet's pay, unbond its stake, and report what is still locked.
+
+    Processes that open jobs still need keep running, so the user repeats this until nothing is locked.
+    """
     _require_no_gateway(session)
     session.unlock()  # with a wrong password, nothing could take over the duties of what is stopped below
     client = _connect(session)

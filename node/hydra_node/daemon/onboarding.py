@@ -26,14 +26,22 @@ from hydra_node.session.session import Session
 from hydra_node.system.sandbox import confinement
 
 USUAL_STAKES = 10
-"""The most that is staked by default. A job may ask for several usual stakes, and holds them while the next begins."""
+"""The default stake, as a multiple of what jobs usually ask for.
+
+A job may ask for several times the usual stake, and still holds it while the next job begins.
+"""
 FUNDS_POLL_SECONDS = 3.0
 
 
 def start_training(
     session: Session, link: str, *, rpc: str, name: str, stake: Amount, min_pay: Amount, at_login: bool
 ) -> int:
-    """Set the volunteer up, and return the ID of its process. See `Volunteer.start`."""
+    """Make this computer a volunteer that trains in the background, and return the ID of the daemon's process.
+
+    This joins the network of `link`, creates a wallet if one is needed, waits for funds, stakes, and starts the daemon.
+    `Volunteer.start` describes the arguments. `at_login` says that the daemon is set to start at login, for which the
+    wallet's password must be saved.
+    """
     home = session.config.home
     LimitSource(home).read()  # an invalid limit is reported here, and not in a log
     confinement.warn_if_unconfined(session.note)
@@ -77,7 +85,10 @@ def start_training(
 
 
 def start_serving(session: Session) -> int:
-    """Replace the wallet's daemon by one that only serves, and return its process ID. See `Volunteer.start`."""
+    """Start a background daemon that runs the wallet's node but does not train, and return its process ID.
+
+    It replaces the wallet's earlier daemon, also one that trains.
+    """
     home = session.config.home
     node = WalletNode(session)
     # A wrong password or endpoint must fail before the running daemon is stopped.
@@ -102,7 +113,10 @@ def start_serving(session: Session) -> int:
 
 @contextlib.contextmanager
 def restart_if_host_moves(session: Session) -> Iterator[None]:
-    """Restart the wallet's daemon if the block saves new addresses of its host, since it would wait at the old ones."""
+    """Restart the wallet's daemon after the block, if that has saved new addresses of a hosted network's host.
+
+    The daemon would otherwise keep waiting at the old addresses.
+    """
     before = hosted_url.access_in(session.config.rpc)
     yield
     after = hosted_url.access_in(session.config.rpc)
@@ -128,7 +142,9 @@ def restart_if_host_moves(session: Session) -> Iterator[None]:
 
 
 def verified_password(session: Session) -> Password | None:
-    """Return the wallet's password, without asking if the keyring has it. A hosted network's key has none.
+    """Return the wallet's password after checking that it unlocks the wallet, or None if the key needs no password.
+
+    The user is not asked if the system's keyring has it.
 
     Raises:
         HydraError: The wallet or the key cannot be used.

@@ -25,7 +25,13 @@ _HYDRA_PROGRAM = re.compile(r"(^|[/\\])hydra-(node|validator)(\.exe)?$|^hydra_(n
 
 
 class LoadSample(NamedTuple):
-    """The fraction of the `processor` that the owner has used for some `seconds`, and that of the memory left free."""
+    """One measurement of how much a computer's owner is using it.
+
+    Attributes:
+        seconds: The time that the measurement covers.
+        processor: The fraction of the processor that programs other than Hydra and those of low priority have used.
+        free_memory: The fraction of the memory that is available.
+    """
 
     seconds: float
     processor: float
@@ -34,14 +40,20 @@ class LoadSample(NamedTuple):
 
 @dataclass
 class OwnerDemand:
-    """Decides from a series of loads whether the owner needs the computer. It reads no clock."""
+    """Decides from successive load measurements whether a trainer should pause because its owner needs the computer.
+
+    It pauses after 15 seconds of load and resumes after a quiet minute. A shortage of memory pauses it for ten minutes.
+    """
 
     _is_busy: bool = False
     _contrary_seconds: float = 0.0  # by which the evidence against `_is_busy` outweighs that for it
     _since_low_memory: float = math.inf
 
     def observe(self, load: LoadSample, busy_limit: float) -> str:
-        """Take in the latest load, and return why the trainer should pause, or an empty string."""
+        """Take in the latest measurement, and return why the trainer should pause, or "" if it may work.
+
+        `busy_limit` is the fraction of the processor above which the computer counts as busy.
+        """
         # Counting down, instead of starting over, keeps a lull in a game or a blip at night from deciding anything.
         if (load.processor > busy_limit) == self._is_busy:
             self._contrary_seconds = max(0.0, self._contrary_seconds - load.seconds)
@@ -83,7 +95,10 @@ class LoadMeter:
     _is_hydra: dict[psutil.Process, bool] = field(default_factory=dict)
 
     def measure(self) -> LoadSample:
-        """Return the load since the last call. The first call covers no time."""
+        """Return the owner's use of the processor since the last call, and the free memory.
+
+        The first call covers no time.
+        """
         memory = psutil.virtual_memory()
         free_memory = memory.available / memory.total
         now = self._read()

@@ -14,7 +14,7 @@ _log = logging.getLogger(__name__)
 
 
 class Pause(msgspec.Struct, frozen=True):
-    """A pause for some `reason`, which lasts `until` a Unix time, or else until the owner ends it."""
+    """A request that this computer's trainers pause, for a `reason`, `until` a Unix time or else until it is ended."""
 
     reason: str = "you have asked for a pause"
     until: float | None = None
@@ -26,7 +26,7 @@ class Pause(msgspec.Struct, frozen=True):
 
 
 def begin(home: Path, pause: Pause) -> None:
-    """Pause the trainers, in place of any earlier pause."""
+    """Pause all trainers that use `home`, by writing a file that they check. It replaces any earlier pause."""
     filesystem.private_directory(volunteer_folder(home))
     try:
         filesystem.write_private(_file(home), msgspec.json.encode(pause))
@@ -36,12 +36,12 @@ def begin(home: Path, pause: Pause) -> None:
 
 
 def end(home: Path) -> None:
-    """End the pause, if there is one."""
+    """Let the trainers that use `home` resume, if they have been paused."""
     filesystem.remove(_file(home))
 
 
 def current(home: Path) -> Pause | None:
-    """Return the pause that holds now."""
+    """Return the pause that applies to the trainers of `home` now, or None if there is none or it has expired."""
     try:
         pause = msgspec.json.decode(filesystem.read_shared(_file(home)), type=Pause)
     except FileNotFoundError:

@@ -18,13 +18,16 @@ SERVICE = "Hydra wallet"
 
 
 def save(address: str, password: Password) -> None:
-    """Store the password of the wallet at `address`. Raises HydraError."""
+    """Store the password of the wallet with this `address` in the system's keyring. Raises HydraError."""
     with _system_keyring() as store:
         store.set_password(SERVICE, address, str(password))
 
 
 def load(address: str) -> Password:
-    """Return the stored password. Raises HydraError if there is none, or the keyring stays locked."""
+    """Return a wallet's password from the system's keyring.
+
+    Raises HydraError if it is not there, or that stays locked.
+    """
     with _system_keyring() as store:
         found = store.get_password(SERVICE, address)
     if found is None:
@@ -35,7 +38,7 @@ def load(address: str) -> Password:
 
 
 def forget(address: str) -> None:
-    """Delete the stored password, if there is one. Raises HydraError."""
+    """Delete a wallet's password from the system's keyring, if it is there. Raises HydraError."""
     with _system_keyring() as store:
         if store.get_password(SERVICE, address) is not None:
             store.delete_password(SERVICE, address)

@@ -1,4 +1,4 @@
-"""A trainer as a client starts it: its options, its stake, and a line of progress for its owner."""
+"""Starts a trainer for a client or the daemon: with its stake, under its owner's limits, and with progress messages."""
 
 import time
 from dataclasses import dataclass, replace
@@ -37,11 +37,14 @@ from hydra_node.system.sandbox import confinement
 
 PROGRESS_SECONDS = 5.0
 TRAINER_PEER = PeerOptions(relay_limit=0, stranger_limit=STRANGER_UPLOAD_LIMIT * 1e6)
-"""A trainer lends its uplink to its jobs, and not to whoever asks."""
+"""The peer options of a trainer, which relays for nobody and serves strangers slowly, to spare its uplink."""
 
 
 def limit_source(config: Config, **arguments: object) -> LimitSource:
-    """Return a source of limits in which `arguments` override the settings. Raises HydraError."""
+    """Return the reader of a trainer's resource limits, in which `arguments` such as `threads` override the settings.
+
+    Raises HydraError if an argument or a setting is invalid.
+    """
     accepted = [name for name, option in options_of(Limits).items() if option.style.offered]
     if unknown := arguments.keys() - accepted:
         raise InvalidOptionError(f"unknown argument {min(unknown)}", expected=f"a limit among {', '.join(accepted)}")
@@ -53,7 +56,10 @@ def limit_source(config: Config, **arguments: object) -> LimitSource:
 def start(
     session: Session, options: TrainerOptions, limits: LimitSource, stake: Amount, min_pay: Amount
 ) -> Operation[None]:
-    """Complete the options with their amounts, and start the trainer. See `Client.train`."""
+    """Check a trainer's options, have the user confirm its stake, and start it in a thread of this process.
+
+    `stake` and `min_pay` are amounts as the user gives them. `Client.train` describes them.
+    """
     if options.follow and options.job_id:
         raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
     confinement.warn_if_unconfined(session.note, confinement.DeviceAccess.of(options.worker.device))
@@ -68,7 +74,10 @@ def start(
 
 
 def launch(session: Session, client: ChainClient, options: TrainerOptions, limits: LimitSource) -> Operation[None]:
-    """Take the wallet's node over, and start a trainer whose stake the user has agreed to."""
+    """Start a trainer in a thread of this process, which takes the wallet's peer over from any background daemon.
+
+    This asks the user nothing, so the stake in `options` must have been agreed to.
+    """
 
     async def work(report: Listener) -> None:
         async with WalletNode(session).exclusive(client, TRAINER_PEER) as (host, me):
@@ -89,7 +98,11 @@ async def train_within(
     me: Registration,
     report: Listener,
 ) -> None:
-    """Train under the owner's changing limits, and publish the activity for the owner and for any host."""
+    """Train on a running peer under the owner's resource limits, and retry after temporary failures.
+
+    Changes to the limits take effect while it runs. The trainer's status is published for `volunteer status` and, on a
+    hosted network, for the organizer. `me` is this process's entry in the registry, which lists the trainer's jobs.
+    """
     governor = Governor(limits, Activity.starting(limits.home, session.wallet_name, host.directory))
     governed = replace(options, pause_reason=lambda: options.pause_reason() or governor.current_pause_reason())
     lines = ProgressLines(report, client.currency)
@@ -114,7 +127,7 @@ async def train_within(
 
 @dataclass
 class ProgressLines:
-    """Passes a trainer's events on, and gives a `Step` a message every few seconds."""
+    """Forwards a trainer's events to `listener`, and adds a line of progress to a `Step` event every few seconds."""
 
     listener: Listener
     currency: Currency
@@ -122,6 +135,10 @@ class ProgressLines:
     _next_line_at: float = 0.0
 
     def report(self, event: Event) -> None:
+        """Forward one event of the trainer.
+
+        A `Step` gets a message with the loss, the speed and the pay, if one is due.
+        """
         if isinstance(event, Joined):
             self._joined = event
         if isinstance(event, Step) and self._joined:

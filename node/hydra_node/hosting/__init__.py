@@ -1,6 +1,12 @@
-"""A network that one machine hosts for a group: a chain, a relay, a validator and the page for phones.
+"""A *hosted network*: a private Hydra network that one machine, the *host*, runs for a group such as a class.
 
-Start reading at `network.HostedNetwork`, which its owner uses, and at `server.run`, which is the background process.
-That process keeps the book of `members`, admits them at its `endpoint`, and lets them use the `member_api` of a chain
-whose `clock` stops during downtime. The validator and the page are `services`: members with processes of their own.
+The host runs the chain, a relay, the only validator and the web page for phones. Its *owner* invites *members*, which
+are computers with wallets, and *people*, who use the page. Its tokens are free, and are called *credits*.
+
+Start reading at `network.HostedNetwork`, which the owner uses, and at `server.run`, which is the background process.
+The two share a `folder`, and talk through the `operator_api`. That process keeps the list of `members`, admits them at
+its `endpoint`, and lets them use the `member_api` of a chain whose `clock` stops during downtime. The `treasury`
+deploys the contracts and hands out credits, and `cancellation` ends a removed member's jobs. The validator and the
+`page` are `services` with processes of their own. `reach`, `certificate` and `forwarding` let members and phones
+connect, and `computer_reports` tracks which computers are ready.
 """

@@ -28,7 +28,7 @@ _log = logging.getLogger("hydra_node.hosting")
 
 
 def main() -> None:
-    """Host until asked to stop."""
+    """Run the hosted network whose folder is the first argument, until this process is asked to stop."""
     folder = HostFolder(Path(sys.argv[1]).absolute())
     if not folder.exists():
         sys.exit(f"{folder.path} holds no network; run: hydra-node host start")

@@ -1,8 +1,8 @@
 """How a host cancels its members' jobs and campaigns. Its treasury is the contracts' *operator*, which may cancel any.
 
-A removal changes the book, and a cancellation is a transaction, so the two cannot happen in one step. The host may be
-killed between them, and an opening that the member has sent just before may be mined just after. The host therefore
-keeps no list of what it has yet to cancel. Whenever the book or the chain changes, it compares the two again.
+A removal changes the member list, and a cancellation is a transaction, so the two cannot happen in one step. The host
+may be killed between them, and a job that the member has opened just before may be mined just after. The host therefore
+keeps no list of what it has yet to cancel. Whenever the member list or the chain changes, it compares the two again.
 """
 
 import asyncio
@@ -26,12 +26,17 @@ _GAS = 1_000_000  # an estimate would be too low if the validator accepted the j
 
 
 def unended_jobs(history: EventStore, sponsor: str) -> list[JobOpened]:
-    """Return the openings of an account's jobs and campaigns that have not ended, as of the history's last refresh."""
+    """Return the `JobOpened` events of those jobs and campaigns of the account `sponsor` that have not ended.
+
+    The result is as of the last refresh of `history`.
+    """
     return [each for each in history.find(JobOpened, sponsor=sponsor) if not job_state(history, each.job_id).ended_at]
 
 
 def cancel_jobs(client: ChainClient, operator: Sender, numbers: Collection[int]) -> None:
-    """Cancel jobs and campaigns with the operator's short notice, and return once that is mined. It is safe to repeat.
+    """As a hosted network's operator, cancel anybody's jobs and campaigns, and wait until the transactions are mined.
+
+    They end after a short notice period. It is safe to repeat.
 
     Raises:
         RevertedError: One of them does not exist, or has ended just now.
@@ -44,13 +49,13 @@ def cancel_jobs(client: ChainClient, operator: Sender, numbers: Collection[int])
 async def enforce_removals(
     chain: EvmChain, book: Callable[[], MemberBook], client: ChainClient, operator: Sender
 ) -> None:
-    """Cancel every job and campaign that a removed member has opened, until this task is canceled.
+    """Keep canceling the jobs and campaigns of members that the host has removed, until this task is canceled.
 
     Args:
         chain: The host's chain, which is read only to notice a new block.
-        book: Returns the current book.
+        book: Returns the current member list.
         client: A connection to that chain.
-        operator: The treasury's sender.
+        operator: Sends transactions from the treasury's account.
     """
 
     def cancel_jobs_of(accounts: list[str]) -> None:

@@ -21,7 +21,10 @@ CLOCK_SKEW = timedelta(days=1)
 
 
 def ensure_certificate(file: Path, name: str) -> Path:
-    """Write a certificate for the DNS `name` and its key to a PEM `file`, unless that has a current one. Return it."""
+    """Make sure that the PEM `file` holds an unexpired self-signed HTTPS certificate with its key, and return the file.
+
+    A new certificate, for the DNS `name`, is made only if the file is missing, damaged or expired.
+    """
     now = datetime.now(UTC)
     if _is_valid_at(file, now):
         return file

@@ -1,6 +1,6 @@
 """The clock of a hosted chain, which stands still only while the host's process or its validator is down.
 
-Every window and deadline of the contracts is in chain time. So instead of extending each of them after downtime, the
+Every period and deadline of the contracts is in chain time. So instead of extending each of them after downtime, the
 host lets no time pass during it. The clock resumes where it stopped, whatever the machine's own clock says. Nothing
 that members do, or fail to do, enters into it: a host that nobody can reach keeps running, and long durations see its
 jobs and campaigns through the night.
@@ -32,10 +32,11 @@ _TIME_BYTES = 8
 
 @dataclass(frozen=True, slots=True)
 class SavedTime:
-    """The file at `path`, from which the clock resumes after a restart. The latest block may be days older.
+    """The file that holds a hosted chain's current time, from which its clock resumes after a restart.
 
-    The file is overwritten in place every second, which takes no free space. It is not flushed to the disk, which would
-    keep a laptop's disk awake, so a power cut may set the clock back by some seconds.
+    The latest block cannot tell that time, since it may be days older. The file is overwritten in place every second,
+    which takes no free space. It is not flushed to the disk, which would keep a laptop's disk awake, so a power cut may
+    set the clock back by some seconds.
     """
 
     path: Path
@@ -48,16 +49,17 @@ class SavedTime:
         return int.from_bytes(first) if first == second else 0
 
     def write(self, chain_time: int) -> None:
+        """Overwrite the file with the chain's current time, in seconds."""
         with self.path.open("r+b" if self.path.exists() else "wb") as file:
             file.write(2 * chain_time.to_bytes(_TIME_BYTES))
             file.truncate()
 
 
 def awaits_seed(chain: EvmChain) -> bool:
-    """Return whether one of the latest blocks has requested a draw whose seed needs another block."""
+    """Return whether the chain needs an empty block, because a committee's draw waits for the hash of a later block."""
     draw_topic = int.from_bytes(layout_of(DrawRequested).signature)
-    head = chain.head.block_number
-    recent_blocks = chain.used_blocks(head - SEED_BLOCKS + 1, head)
+    latest = chain.head.block_number
+    recent_blocks = chain.used_blocks(latest - SEED_BLOCKS + 1, latest)
     logs = [log for block in recent_blocks for receipt in block.receipts for log in receipt.logs]
     return any(log.topics[0] == draw_topic for log in logs)
 
@@ -94,16 +96,22 @@ class PausingProducer(BlockProducer):
         self._last_turn: dict[bytes, int] = {}  # the latest block with a transaction of each sender
 
     def now(self) -> float:
+        """Return the reading of the chain's own clock in seconds, which lags real time by all pauses so far."""
         return self._now
 
     def chain_time(self) -> int:
+        """Return the time that members see: that of the latest block, or a later one published without a block."""
         return max(self._published, self.chain.head.timestamp)
 
     def tick(self, seconds: float) -> None:
-        """Let `seconds` pass, unless the clock is paused."""
+        """Advance the chain's clock by the `seconds` of real time since the last tick, unless the clock is paused.
+
+        At most MAX_TICK_SECONDS count, since a longer gap means that the machine was asleep.
+        """
         self.advance(0 if self.is_paused else min(seconds, MAX_TICK_SECONDS))
 
     def advance(self, seconds: float) -> int:
+        """Move the chain's clock forward by `seconds`, even if it is paused, and return them rounded."""
         # The treasury's blocks have gone ahead during a pause, and the clock must not wait until it has caught up.
         self._now = max(self._now + seconds, self.chain.head.timestamp - 1)
         return round(seconds)
@@ -119,12 +127,16 @@ class PausingProducer(BlockProducer):
         return sorted(in_turn, key=lambda each: each.sender not in self._own_accounts)
 
     def run(self) -> None:
+        """Mine blocks as they are needed, until `stop` is called. Blocking."""
         while not self._stopped.wait(TICK_SECONDS):
             with self._building:
                 self.mine_if_due(time.monotonic())
 
     def mine_if_due(self, monotonic_time: float) -> None:
-        """Mine a block if a transaction or a draw needs one, and otherwise only publish the time."""
+        """Mine a block if a transaction or a committee's draw needs one.
+
+        Otherwise, only publish the chain's current time.
+        """
         senders = set() if self.pool.is_empty() else {each.sender for each in self._candidates()}
         needs_block = self._treasury in senders if self.is_paused else bool(senders) or awaits_seed(self.chain)
         if needs_block:

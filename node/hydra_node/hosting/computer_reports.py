@@ -13,12 +13,19 @@ NEVER_SEEN = "not volunteering, or off since the host started"
 
 @dataclass
 class ComputerReports:
-    """The latest report of each computer and tab, with the Unix time at which it arrived by the host's clock."""
+    """Tracks which of a hosted network's computers and browser tabs are ready, training, paused or away.
+
+    It keeps the latest report of each, with the Unix time at which that arrived by the host's clock.
+    """
 
     _reports: dict[tuple[str, bool], tuple[Computer, float]] = field(default_factory=dict)
 
     def note(self, sender: GroupMember, report: Computer, now: float) -> None:
-        """Keep an untrusted report. A member speaks only for itself, so it cannot add entries or hide another's."""
+        """Record the state that the member `sender` has reported at the Unix time `now`.
+
+        The report is untrusted. It is filed under the sender's own name, so a member cannot add entries or hide
+        another's. Only the host's page may report for others, namely for browser tabs.
+        """
         if sender.name != HostService.PAGE:
             report = replace(report, name=sender.name, is_tab=False)
         # A line break or a control character could forge further lines in the organizer's terminal.
@@ -26,7 +33,10 @@ class ComputerReports:
         self._reports[report.name, report.is_tab] = (replace(report, reason=reason), now)
 
     def computers(self, book: MemberBook, now: float) -> list[Computer]:
-        """List each current member except the host's services, and then the tabs that are still open."""
+        """Return the state of each member's computer, followed by those of the browser tabs that are still open.
+
+        A computer that has not reported recently is listed as away. The host's own services are left out.
+        """
         members = [self._latest(each.name, now) for each in book.current if not each.is_service]
         recent = [report for report, heard_at in self._reports.values() if now - heard_at < EXPIRY_SECONDS]
         return members + [each for each in recent if each.is_tab]

@@ -1,4 +1,4 @@
-"""The connections on which members reach a hosted chain; `chain.rpc.channel` is their other end.
+"""The connections on which members reach a hosted chain; `chain.rpc.host_connection` is their other end.
 
 They arrive at the port of the host's peer. A caller that is not admitted by its first message is disconnected, so an
 outsider can make the host do no more than a handshake.
@@ -37,12 +37,14 @@ SEND_SECONDS = 600.0
 
 @dataclass(slots=True)
 class Caller:
-    """What all connections of one member share.
+    """The host's state for one member that is connected to the hosted chain, shared by all of the member's connections.
 
     Attributes:
-        methods: What it may ask.
-        budget: What it may use, or None if the host runs it. Its requests then do not take turns either.
+        methods: The JSON-RPC methods that the member may call.
+        budget: Its share of the host's time and disk. The host's own services have None, and do not wait for turns.
         heard_at: The monotonic time of its latest request.
+        turn: Held while one of its requests runs.
+        connections: The tasks that serve its connections.
     """
 
     methods: Methods
@@ -57,7 +59,12 @@ Admit = Callable[[bytes, Application | None], Refusal | None]
 
 
 class ChainEndpoint:
-    """Serves the callers that `admit` lets in. `new_caller` says what the member with a public key may ask."""
+    """Authenticates members' connections to a hosted chain, and answers their JSON-RPC requests in turn.
+
+    Args:
+        admit: Decides whether the caller with a public key may connect.
+        new_caller: Returns the methods and the budget of the admitted member with a public key.
+    """
 
     def __init__(self, admit: Admit, new_caller: Callable[[bytes], Caller]) -> None:
         self.callers: dict[bytes, Caller] = {}
@@ -67,7 +74,10 @@ class ChainEndpoint:
         self._member_requests = asyncio.Semaphore(MAX_MEMBER_REQUESTS)
 
     async def authenticate(self, stream: TlsStream) -> None:
-        """Answer a greeting, and serve the stream if it is a member's. Raises PeerError or OSError otherwise."""
+        """Read the first message of a new connection and, if it comes from a member, start serving its requests.
+
+        Raises PeerError or OSError if the caller is refused.
+        """
         try:
             hello = msgspec.json.decode(await _read(stream, greeting.MAX_GREETING_BYTES), type=Greeting)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, EOFError) as error:
@@ -93,12 +103,13 @@ class ChainEndpoint:
         caller.connections.append(serving)
 
     def disconnect_all_but(self, keys: Collection[bytes]) -> None:
-        """Close the connections of the callers that are no longer members."""
+        """Close the chain connections of every caller whose public key is not in `keys`, as after a removal."""
         for key in self.callers.keys() - set(keys):
             for task in self.callers.pop(key).connections:
                 task.cancel()
 
     async def close(self) -> None:
+        """Close the connections of all members."""
         await self._tasks.close()
 
     async def _serve(self, stream: TlsStream, caller: Caller) -> None:

@@ -40,7 +40,7 @@ _PUBLIC_URL = re.compile(r"https://([a-z0-9.-]{1,180})(?::([1-9][0-9]{0,4}))?/?"
 
 @dataclass(frozen=True, kw_only=True)
 class HostOptions(Options):
-    """Where a hosted network serves. It remembers them."""
+    """The addresses and ports at which a hosted network serves. They are saved for later starts."""
 
     address: Annotated[str, COMMON] = "auto"
     """DNS name or IP address at which members reach this machine. Default: "auto", which asks the router."""
@@ -67,23 +67,23 @@ class HostOptions(Options):
 
     @property
     def given_host(self) -> str:
-        """The `address`, or "" if it is to be found out."""
+        """The DNS name or IP address that the owner has given as `address`, or "" if the host is to find it out."""
         return "" if self.address == "auto" else self.address.lower()
 
     @property
     def proxy_url(self) -> str:
-        """The `public_url`, or "" if there is no proxy."""
+        """The HTTPS URL of the proxy or tunnel in front of the host, in lower case, or "" if there is none."""
         return "" if self.public_url == "none" else self.public_url.lower()
 
     @property
     def proxy_address(self) -> str:
-        """The proxy as one of the addresses in a link, or "" if there is none."""
+        """The host's proxy as invitation links name it, such as "wss:example.org:443", or "" if there is none."""
         match = _PUBLIC_URL.fullmatch(self.proxy_url)
         return f"{hosted_url.PROXY_PREFIX}{match[1]}:{match[2] or 443}" if match else ""
 
 
 class HostFolder:
-    """The files of the network that is hosted in `path`."""
+    """The directory that holds a hosted network's keys, chain, members and settings, and the paths of those files."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -99,18 +99,25 @@ class HostFolder:
         self.organizer_file = self.run_folder / "organizer.json"  # the organizer's page: its process and secret link
 
     def exists(self) -> bool:
+        """Return whether the directory holds a network."""
         return self.key_file.exists() or self.deployment_file.exists()
 
     def identity(self) -> Identity:
-        """Return the host's key. Raises IdentityFileUnusableError."""
+        """Load the key pair by which members recognize the host. Raises IdentityFileUnusableError."""
         return Identity.load(self.key_file)
 
     def secret(self, purpose: str) -> bytes:
-        """Return 32 secret bytes that follow from the host's key, so that this one file restores all of them."""
+        """Derive 32 secret bytes for a `purpose`, such as a service's wallet, from the host's key.
+
+        All of a host's secrets are derived in this way, so that the one key file restores them.
+        """
         return hmac.digest(self.identity().private_key().private_bytes_raw(), purpose.encode(), "sha256")
 
     def access(self, purpose: str) -> HostAccess:
-        """Return how the operator, or a service, reaches the network from this machine."""
+        """Return the address and key with which a part of the host connects to the hosted chain over loopback.
+
+        `purpose` names that part: the operator, or a service such as the validator.
+        """
         address = hosted_url.join_address(LOOPBACK, self.options().port)
         return HostAccess(self.identity().public_key, self.secret(f"member/{purpose}"), (address,))
 
@@ -132,7 +139,10 @@ class HostFolder:
 
 
 def write_backup(folder: HostFolder, file: Path) -> None:
-    """Save a stopped network. The file appears only when it is complete, and only its owner can read it."""
+    """Save the folder of a stopped hosted network as one ZIP `file`, from which it can start on another machine.
+
+    The file appears only when it is complete, and only its owner can read it.
+    """
     with filesystem.scratch_folder(".hydra-", file.parent) as scratch:
         partial = scratch / file.name
         partial.touch(mode=0o600)
@@ -149,7 +159,10 @@ def write_backup(folder: HostFolder, file: Path) -> None:
 
 
 def restore_backup(file: Path, folder: HostFolder) -> None:
-    """Unpack a backup into a folder that holds no network. Raises HydraError, and then changes nothing."""
+    """Unpack a hosted network's backup into a folder that holds no network.
+
+    If HydraError is raised, nothing has changed.
+    """
     parent = filesystem.private_directory(folder.path.parent)
     with filesystem.scratch_folder(".hydra-", parent) as scratch:
         unpacked = HostFolder(filesystem.private_directory(scratch / "host"))

@@ -32,7 +32,10 @@ SUBNET_BYTES = 64
 
 @contextlib.asynccontextmanager
 async def accept_forwarded(node: PeerNode) -> AsyncIterator[int]:
-    """In the host's process, pass the streams that the page forwards to `node`. Yield the port at which they arrive."""
+    """Open a loopback port for members' connections that arrive through the web page's WebSockets, and yield it.
+
+    This runs in the host's process, and passes each connection to `node` as if it came through a relay.
+    """
     handshakes = TaskOwner()
 
     async def accept(stream: socket.socket) -> None:
@@ -52,7 +55,12 @@ async def accept_forwarded(node: PeerNode) -> AsyncIterator[int]:
 
 
 def members_route(host_key: bytes, port: int) -> web.RouteDef:
-    """Return the page's route for members' WebSockets, which it forwards to the `port` from `accept_forwarded`."""
+    """Return the web route that accepts a member's WebSocket, and forwards its bytes to the host's process.
+
+    Args:
+        host_key: The host's public key, from which the ticket that callers must show is derived.
+        port: The loopback port that `accept_forwarded` has opened in the host's process.
+    """
     ticket = websocket.ticket_for(host_key).encode()
     rate = RateLimit()
 

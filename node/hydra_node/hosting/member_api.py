@@ -68,39 +68,49 @@ _simulating = threading.Semaphore(MAX_SIMULATIONS)
 
 @dataclass(slots=True)
 class TokenBucket:
-    """Holds up to `burst` and gains `rate` each second. Times are monotonic seconds."""
+    """A rate limit that allows `rate` units each second on average, and up to `burst` at once.
+
+    Use is charged afterward, and may overdraw the bucket. Times are monotonic seconds.
+    """
 
     rate: float
     burst: float
     repaid_at: float = 0.0
 
     def charge(self, amount: float, now: float) -> None:
+        """Record that `amount` units were used at the time `now`."""
         self.repaid_at = max(self.repaid_at, now) + amount / self.rate
 
     def delay(self, now: float) -> float:
-        """Return the seconds until anything is left."""
+        """Return the seconds to wait until the rate limit allows further use, or 0 if it does now."""
         return max(0.0, self.repaid_at - now - self.burst / self.rate)
 
 
 @dataclass(frozen=True, slots=True)
 class MemberBudget:
-    """What one member may use: a quarter of a core's `seconds`, and `disk` bytes for about 2,000 transactions a day."""
+    """One member's share of the resources of a hosted network's host.
+
+    Attributes:
+        seconds: The processor time for its requests, which is a quarter of a core.
+        disk: The bytes for its transactions, which suffice for about 2,000 a day.
+    """
 
     seconds: TokenBucket = field(default_factory=lambda: TokenBucket(rate=0.25, burst=30.0))
     disk: TokenBucket = field(default_factory=lambda: TokenBucket(rate=20e6 / 86_400, burst=20e6))
 
     def is_used_up(self, now: float) -> bool:
+        """Return whether the member has exceeded its share of the host's time or disk, and is being slowed down."""
         return bool(self.seconds.delay(now) or self.disk.delay(now))
 
 
 class MemberApi:
-    """The chain as one member sees it.
+    """The JSON-RPC methods that one member of a hosted network may call on its chain, with their checks and costs.
 
     Args:
-        chain: The API that all members share, with a limit of `MAX_GAS`.
+        chain: The unrestricted API that all members share, with a limit of `MAX_GAS`.
         deployment: The contracts that may be called.
-        book: Returns the current members.
-        budget: The member's, or None if the host runs it.
+        book: Returns the current member list.
+        budget: The member's share of the host's resources, or None for one of the host's own services.
     """
 
     def __init__(
@@ -113,6 +123,7 @@ class MemberApi:
         self._budget = budget
 
     def methods(self) -> Methods:
+        """Return the JSON-RPC handlers by method name. Each charges its processor time to the member's budget."""
         methods = {name: self._unrestricted[name] for name in FORWARDED}
         methods |= {
             "eth_call": self._call,
@@ -221,7 +232,12 @@ def check_transaction_shape(raw: bytes) -> None:
 
 
 def check_call(deployment: Deployment, recipient: bytes, data: bytes) -> None:
-    """Raise RefusalError unless a member may send `data` to the `recipient`, which is empty for a new contract."""
+    """Check that a member of a hosted network may send a call or transaction with `data` to `recipient`.
+
+    Raises:
+        RefusalError: It is neither a call to one of Hydra's contracts nor a plain transfer, is too large, or stakes for
+            a validator. An empty `recipient`, which would create a contract, is refused too.
+    """
     contracts = {to_canonical_address(address) for address in deployment.addresses.values()}
     is_account = int.from_bytes(recipient) > _MAX_PRECOMPILE  # a new contract has no recipient, which counts as zero
     if recipient not in contracts and (data or not is_account):

@@ -1,4 +1,7 @@
-"""A hosted network's members and invitations. Each change is a pure function that returns a new book."""
+"""A hosted network's members and invitations.
+
+The `MemberBook` that lists them is immutable: a change returns a copy.
+"""
 
 import hmac
 from enum import StrEnum, auto
@@ -16,20 +19,23 @@ from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.system.filesystem import read_shared, write_private
 
 MEMBER_CREDITS = 1_000_000
-"""A volunteer stakes half, which is five times the most that a job can ask for. The rest pays for over 200 jobs."""
+"""The tokens with which each member starts.
+
+A volunteer stakes half, which is five times the most that a job can ask for. The rest pays for over 200 jobs.
+"""
 OWNER_CREDITS = 10_000_000_000
-"""Enough for millions of jobs, or for 50,000 campaigns of the largest size."""
+"""The tokens with which the host's owner starts: enough for millions of jobs, or 50,000 of the largest campaigns."""
 
 
 class HostService(StrEnum):
-    """The members that the host runs itself. Their names are reserved."""
+    """The services that a hosted network's host runs itself. Each is a member with a wallet, under a reserved name."""
 
     VALIDATOR = auto()
     PAGE = auto()
 
 
 class GroupMember(msgspec.Struct, frozen=True, kw_only=True):
-    """One wallet that the host has admitted.
+    """A member of a hosted network: one wallet that the host has admitted.
 
     Attributes:
         name: Unique in the network, also without its case and its invisible characters.
@@ -37,6 +43,7 @@ class GroupMember(msgspec.Struct, frozen=True, kw_only=True):
         account: The wallet's address on this network.
         welcome_wei: The credits with which it starts.
         invitation: The number of the invitation that it has used, or 0 for a `HostService`.
+        is_removed: Whether the host has shut it out.
         may_sponsor: Whether the wallet may open jobs and campaigns.
     """
 
@@ -50,13 +57,20 @@ class GroupMember(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_service(self) -> bool:
+        """Whether this member is the host's own validator or web page, as opposed to somebody who was invited."""
         return not self.invitation
 
 
 class HostInvitation(msgspec.Struct, frozen=True, kw_only=True):
-    """A secret that admits `uses_left` more wallets, and `places` people on the page.
+    """An invitation to a hosted network, as the host records it.
 
-    An invitation that `is_for_owner` is the one with which `host start` admits the wallet of the host's owner.
+    Attributes:
+        number: Identifies the invitation. The first is 1.
+        secret: What a computer must show in order to join.
+        uses_left: How many more wallets it admits as members.
+        places: How many people it admits to the web page, in all.
+        is_revoked: Whether it admits nobody any more.
+        is_for_owner: Whether it is the one with which `host start` admits the wallet of the host's owner.
     """
 
     number: int
@@ -68,19 +82,28 @@ class HostInvitation(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def page_pass(self) -> str:
-        """What admits a person to the page. A whole class sees it, so it must not reveal the secret for wallets."""
+        """The code in the link with which people join the web page under this invitation.
+
+        A whole class sees it, so it is a hash that does not reveal the secret with which computers join.
+        """
         return hmac.digest(self.secret, b"page", "sha256")[:16].hex()
 
 
 class MemberBook(msgspec.Struct, frozen=True):
-    """All members, also removed ones, and all invitations, each in the order of their arrival."""
+    """The list of a hosted network's members, also removed ones, and of its invitations, each in the order of arrival.
+
+    It is immutable. Methods that change it return a new book.
+    """
 
     members: tuple[GroupMember, ...] = ()
     invitations: tuple[HostInvitation, ...] = ()
 
     @classmethod
     def load(cls, file: Path) -> Self:
-        """Read a book, which is empty if there is no file. Raises HydraError if that is damaged."""
+        """Read the member list from its JSON file.
+
+        It is empty if there is no file. Raises HydraError if that is damaged.
+        """
         try:
             return msgspec.json.decode(read_shared(file), type=cls)
         except FileNotFoundError:
@@ -99,7 +122,10 @@ class MemberBook(msgspec.Struct, frozen=True):
 
     @property
     def owner(self) -> GroupMember | None:
-        """The wallet with which the host's owner has joined last. After a move, that can be a new one."""
+        """The member that belongs to the host's owner, or None before the owner has joined.
+
+        If there are several, the latest.
+        """
         numbers = {each.number for each in self.invitations if each.is_for_owner}
         return next((member for member in reversed(self.members) if member.invitation in numbers), None)
 
@@ -108,6 +134,7 @@ class MemberBook(msgspec.Struct, frozen=True):
         return next((member for member in self.current if member.account == account), None)
 
     def with_key(self, key: bytes) -> GroupMember | None:
+        """Return the member with this public key, even a removed one, or None."""
         return next((member for member in self.members if member.key == key), None)
 
     def named(self, name: str) -> GroupMember:
@@ -118,13 +145,13 @@ class MemberBook(msgspec.Struct, frozen=True):
         raise HydraError(f"there is no member {name[:80]!r}", remedy="see: hydra-node host status")
 
     def with_page_pass(self, page_pass: str) -> HostInvitation | None:
-        """Return the invitation that an untrusted pass belongs to, unless there is none or it has been revoked."""
+        """Return the invitation whose web page link has the code `page_pass`, or None if it is unknown or revoked."""
         shown = page_pass.encode(errors="replace")
         valid = (each for each in self.invitations if not each.is_revoked)
         return next((each for each in valid if hmac.compare_digest(shown, each.page_pass.encode())), None)
 
     def invite(self, secret: bytes, uses: int, places: int = 0, *, is_for_owner: bool = False) -> Self:
-        """Add an invitation, which is then the last."""
+        """Return a copy of the book with a further invitation, for `uses` computers and `places` people on the page."""
         number = len(self.invitations) + 1
         invitation = HostInvitation(
             number=number, secret=secret, uses_left=uses, places=places, is_for_owner=is_for_owner
@@ -132,10 +159,11 @@ class MemberBook(msgspec.Struct, frozen=True):
         return replace(self, invitations=(*self.invitations, invitation))
 
     def admit(self, secret: bytes, name: str, key: bytes, account: str) -> Self | Refusal:
-        """Use an invitation for the member with this `key`, who has proven that it owns `account`.
+        """Return a copy of the book in which a newcomer has joined with the invitation `secret`, or why it is refused.
 
-        A current member uses up nothing, so that it can join again from another machine or after an interruption.
-        A removed one needs an invitation that was made later than its own, and which it therefore was given anew.
+        The caller must have checked that the holder of `key` owns `account`. A `name` that is taken gets a number. A
+        current member uses up nothing, so that it can join again from another machine or after an interruption. A
+        removed one needs an invitation that was made later than its own, and which it therefore was given anew.
         """
         earlier = self.with_key(key)
         if earlier is not None and not earlier.is_removed:
@@ -163,24 +191,34 @@ class MemberBook(msgspec.Struct, frozen=True):
         return replace(used, members=(*others, member))
 
     def add_service(self, service: HostService, key: bytes, account: str, welcome_wei: int) -> Self:
+        """Return a copy of the book in which the host's validator or web page is a member, replacing any old entry."""
         others = [member for member in self.members if member.name != service]
         member = GroupMember(name=service.value, key=key, account=account, welcome_wei=welcome_wei)
         return replace(self, members=(*others, member))
 
     def allow(self, name: str, *, may_sponsor: bool) -> Self:
-        """Let a member open jobs and campaigns, or take that back. Raises HydraError."""
+        """Return a copy of the book in which a member may, or may no longer, open jobs and campaigns.
+
+        Raises HydraError.
+        """
         member = self._person(name)
         if member.is_removed:
             raise HydraError(f"{member.name} has been removed", remedy="to admit them again: hydra-node host invite")
         return self._with_member(replace(member, may_sponsor=may_sponsor))
 
     def remove(self, name: str) -> Self:
-        """Remove a member, and revoke its invitation, with which it could return in a new wallet. Raises HydraError."""
+        """Return a copy of the book in which a member is marked as removed. Raises HydraError.
+
+        The member's invitation is revoked too, since the member could use it to return with a new wallet.
+        """
         member = self._person(name)
         return self.revoke(member.invitation)._with_member(replace(member, is_removed=True, may_sponsor=False))
 
     def revoke(self, number: int) -> Self:
-        """End an invitation for newcomers. Members and people who have used it stay. Raises HydraError."""
+        """Return a copy of the book in which an invitation admits no more newcomers. Raises HydraError.
+
+        Members and people who have already used it stay.
+        """
         if not 1 <= number <= len(self.invitations):
             raise HydraError(f"there is no invitation {number}", remedy="see: hydra-node host status")
         return self._with_invitation(replace(self.invitations[number - 1], is_revoked=True))

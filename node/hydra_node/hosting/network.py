@@ -1,4 +1,4 @@
-"""The owner's handle on a hosted network."""
+"""`HostedNetwork`, with which a hosted network's owner starts, stops and inspects it, and manages who takes part."""
 
 import contextlib
 import hashlib
@@ -60,12 +60,12 @@ _AFTER_A_MOVE = (
 
 @dataclass(frozen=True, slots=True)
 class InvitationLinks:
-    """An invitation to a hosted network.
+    """The links of one invitation to a hosted network, and how many newcomers they still admit.
 
     Attributes:
         number: Identifies the invitation, for example to revoke it.
         uses_left: How many more computers can join with the `link`.
-        places_left: How many more people can join the page, with either link.
+        places_left: How many more people can join the web page, with either link.
         link: Admits computers and people.
         page_link: Admits only people, so it is the one to show to a class.
         page_link_by_address: The same for phones that cannot resolve a `.local` name. It fails when the host moves.
@@ -137,7 +137,7 @@ class PersonStatus:
 
 @dataclass(frozen=True, kw_only=True)
 class HostStatus:
-    """A running hosted network.
+    """The state of a running hosted network: where it can be reached, what is wrong, and which invitations are open.
 
     Attributes:
         pid: The host's process.
@@ -243,7 +243,7 @@ class HostedNetwork:
             return was_running
 
     def status(self) -> HostStatus:
-        """Describe the network. Raises HydraError if it is not running, which says why."""
+        """Return the network's addresses, problems and open invitations. Raises HydraError if it is not running."""
         pid = self._require_running()
         state = self._state()
         found = state.reach or reach.HostReachability((), "not checked yet")
@@ -276,11 +276,14 @@ class HostedNetwork:
 
     @property
     def is_own(self) -> bool:
-        """Whether the client uses a network that its own home hosts."""
+        """Whether the client uses the network that this same Hydra home hosts, and so acts as its owner."""
         return self._folder.exists() and self._session.host_key == self._folder.identity().public_key
 
     def page_link(self) -> str:
-        """Return the link with which a class joins the page, or "" unless the client uses a network that it hosts."""
+        """Return the link with which people join the web page: that of the invitation with the most free places.
+
+        The result is "" if no invitation has room, or the client does not use a network that it hosts.
+        """
         if not self.is_own:
             return ""
         # The group's invitation, and not one that was made for a single person.
@@ -320,7 +323,7 @@ class HostedNetwork:
         return members
 
     def invite(self, uses: int = DEFAULT_USES, people: int = DEFAULT_PLACES) -> InvitationLinks:
-        """Make an invitation that admits up to `uses` computers to the network, and `people` to the page."""
+        """Create an invitation for up to `uses` computers and `people` users of the web page, and return its links."""
         self._require_running()
         if not 0 <= uses <= MAX_MEMBERS:
             raise InvalidOptionError(f"invalid --uses {uses}", expected=f"0 to {MAX_MEMBERS}")
@@ -364,7 +367,7 @@ class HostedNetwork:
         return found.invitation
 
     def revoke(self, invitation: int) -> None:
-        """Close an invitation to newcomers. Members and people who have joined with it stay."""
+        """Revoke the invitation with this number, so that nobody else can join with it. Those who have joined stay."""
         self._require_running()
         self._book().revoke(invitation)  # checks the number
         self._rpc().request(operator_api.REVOKE, invitation)
@@ -427,7 +430,7 @@ class HostedNetwork:
         return [each.name for each in chosen]
 
     def person_link(self, name: str, *, replace: bool = False, by_address: bool = False) -> str:
-        """Return a person's secret link, with the page's current address.
+        """Return the secret link that identifies a person on the network's web page, as for one who has lost it.
 
         Args:
             name: The person's name or number.

@@ -7,19 +7,22 @@ from hydra_node.hosting.reach import HostReachability
 from hydra_node.roles.participant.computers import Computer
 
 STATE = "hydra_state"
-"""Returns a `HostState`."""
+"""The method that returns the running host's `HostState`."""
 INVITE = "hydra_invite"
-"""Takes the uses, the places for people, and `is_for_owner`. Returns its number."""
+"""The method that adds an invitation, and returns its number.
+
+It takes the arguments of `MemberBook.invite` but `secret`.
+"""
 ALLOW = "hydra_allow"
-"""Takes a member's name or address, and whether the member may sponsor from now on."""
+"""The method that sets whether a member may open jobs. It takes the member's name or address, and a boolean."""
 REMOVE = "hydra_remove"
-"""Takes a member's name or address."""
+"""The method that removes a member. It takes the member's name or address."""
 REVOKE = "hydra_revoke"
-"""Takes an invitation's number."""
+"""The method that revokes an invitation. It takes the invitation's number."""
 
 
 class HostState(msgspec.Struct, frozen=True, kw_only=True):
-    """What only the running process knows.
+    """What a hosted network's background process tells its owner's commands about itself, beyond what its files hold.
 
     Attributes:
         reach: Where members can connect from, once the host has looked.
@@ -28,8 +31,8 @@ class HostState(msgspec.Struct, frozen=True, kw_only=True):
         waiting_for: The services that are not ready.
         failures: Why any of them has exited.
         organizer_failure: Why the organizer's page has exited, or "". The network works without that page.
-        computers: The state of each current member's computer, and of each tab that a person lends.
-        slowed: The names of the members that have used up their share of the host's time.
+        computers: The state of each current member's computer, and of each browser tab that trains.
+        slowed: The names of the members that have used up their share of the host's time or disk.
     """
 
     reach: HostReachability | None

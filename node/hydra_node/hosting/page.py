@@ -29,9 +29,10 @@ STAKE = 1_000_000
 
 
 def gateway_options(folder: HostFolder) -> GatewayOptions:
-    """Return the page's options. Behind a proxy it listens on loopback, so that nobody can go around the proxy.
+    """Return the options of the gateway that serves a hosted network's web page for phones.
 
-    Anywhere but on loopback, browsers give a microphone only to HTTPS, so the page then has a certificate of its own.
+    Behind a proxy it listens on loopback, so that nobody can go around the proxy. Anywhere else, browsers give a
+    microphone only to HTTPS, so the page then gets a self-signed certificate, which is created if necessary.
     """
     options = folder.options()
     host = LOOPBACK if options.proxy_url else reach.listen_host(options)
@@ -50,7 +51,7 @@ def gateway_options(folder: HostFolder) -> GatewayOptions:
 
 
 def main() -> None:
-    """Serve until asked to stop."""
+    """Serve the web page of the hosted network whose folder is the first argument, until asked to stop."""
     folder = HostFolder(Path(sys.argv[1]))
     logs.configure("warning", sys.stderr)
     processes.on_stop_request(signal.default_int_handler)

@@ -31,7 +31,15 @@ ISOLATION_ADVICE = (
 
 
 class HostReachability(msgspec.Struct, frozen=True):
-    """The `addresses` for a link, who can use them, and the `problem` with its remedy, if there is one."""
+    """From where members can connect to a hosted network's host.
+
+    Attributes:
+        addresses: Each HOST:PORT to put into invitation links.
+        summary: Who can use them, such as "the local network only".
+        problem: Why the address that the owner has given may not work, with a remedy, or "".
+        advice: How to admit members from beyond the local network, if the owner has given no address and they cannot
+            connect.
+    """
 
     addresses: tuple[str, ...]
     summary: str
@@ -41,11 +49,11 @@ class HostReachability(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, kw_only=True)
 class NetworkSurvey:
-    """What a host has found out about its place in the network.
+    """What a hosted network's host has found out about its own addresses and its router.
 
     Attributes:
         own_host: This machine's address on its default route.
-        resolved: The IP addresses of the owner's `address`.
+        resolved: The IP addresses of the name or address that the owner has given.
         answers: Whether this host has answered its own call to one of those.
         mapped: The public address at which the router forwards the port, if it has agreed to.
         router_failure: Why it has not.
@@ -59,7 +67,7 @@ class NetworkSurvey:
 
 
 def listen_host(options: HostOptions, everywhere: str = ANY_IPV4) -> str:
-    """Return the IP address to bind: loopback if the owner has named that, and otherwise `everywhere`."""
+    """Return the IP address on which a host listens: loopback if its owner has named that, or else `everywhere`."""
     return "127.0.0.1" if options.given_host and is_loopback(options.given_host) else everywhere
 
 
@@ -85,7 +93,10 @@ def page_url(folder: HostFolder, *, by_name: bool = True) -> str:
 
 
 def check_proxy(folder: HostFolder) -> str:
-    """Call the host through its proxy as a member would, and return the problem with its remedy, or "". Blocking."""
+    """Test a host's HTTPS proxy by connecting through it as a member would. Blocking.
+
+    The result describes the failure and its remedy. It is "" if the proxy works, or there is none.
+    """
     options = folder.options()
     try:
         if options.proxy_address:
@@ -100,7 +111,10 @@ def check_proxy(folder: HostFolder) -> str:
 
 
 async def survey(options: HostOptions, peer_id: PeerId, mapping: PortMapping) -> NetworkSurvey:
-    """Look around, and ask the router to forward the port if that could help. Repeat it to renew the forwarding."""
+    """Find this machine's addresses, test whether the host answers at the configured one, and open the router's port.
+
+    The router is asked, with UPnP, only if that could help. Call this regularly, since the forwarding expires.
+    """
     own_host = default_route_host()
     resolved: list[str] = []
     if options.given_host:
@@ -121,7 +135,10 @@ async def survey(options: HostOptions, peer_id: PeerId, mapping: PortMapping) ->
 
 
 def assess(options: HostOptions, found: NetworkSurvey, *, was_reached: bool) -> HostReachability:
-    """Return a host's reach. `was_reached` says that a member on the internet has connected."""
+    """Conclude from a `survey` which addresses a host should put into its links, and who can reach it there.
+
+    `was_reached` says that a member on the internet has connected, which settles any doubt.
+    """
     direct = _assess_port(options, found, was_reached=was_reached)
     if not options.proxy_url:
         return direct

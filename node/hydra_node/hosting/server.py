@@ -1,4 +1,4 @@
-"""A running host. `run` tells the whole story, and `RunningHost` is the only writer of the book."""
+"""The background process of a hosted network. `run` starts its parts in order, and `RunningHost` holds their state."""
 
 import asyncio
 import contextlib
@@ -101,7 +101,10 @@ async def _mine(producer: PausingProducer) -> None:
 
 
 class RunningHost:
-    """The state of a running host: who is admitted, whether its clock runs, and how far it has started."""
+    """The state and the tasks of a hosted network's process: its members, its services and its chain's clock.
+
+    It is the only writer of the member list. It admits callers, and answers the owner's commands.
+    """
 
     def __init__(self, folder: HostFolder, producer: PausingProducer, node: PeerNode, book: MemberBook) -> None:
         assert node.admission is not None
@@ -127,9 +130,9 @@ class RunningHost:
         self._welcoming = asyncio.Lock()
 
     async def run_services(self) -> None:
-        """Deploy the contracts and fund the services unless that is done, and then keep the services running.
+        """Deploy the contracts if the network is new, and run the validator and both web pages until canceled.
 
-        Meanwhile, cancel whatever a removed member has opened.
+        Meanwhile, the jobs and campaigns of removed members are canceled.
         """
         funds = await asyncio.to_thread(Treasury, self._folder)
         deployment = await asyncio.to_thread(funds.deploy)
@@ -144,7 +147,10 @@ class RunningHost:
             await cancellation.enforce_removals(self.producer.chain, lambda: self._book, client, funds.sender)
 
     async def maintain_reachability(self) -> None:
-        """Announce the host in the local network and keep the router's port open, anew after each change of address."""
+        """Announce the host in the local network with mDNS, and keep the router's port open, until canceled.
+
+        Both start over whenever this machine's address changes.
+        """
         is_hidden = is_loopback(self._node.host)
         while True:
             own_host = default_route_host()
@@ -163,7 +169,10 @@ class RunningHost:
             await asyncio.sleep(SURVEY_SECONDS)
 
     async def run_clock(self) -> None:
-        """Advance the chain's clock, except while the validator is down. Restart a validator that hangs."""
+        """Advance the hosted chain's clock until canceled, except while the validator is down.
+
+        Restart a validator that hangs.
+        """
         validator = self._services[HostService.VALIDATOR]
         validator_key = validator.member_key
         ticked_at = time.monotonic()
@@ -208,6 +217,7 @@ class RunningHost:
 
     def _save_and_apply(self, book: MemberBook) -> None:
         """Save a book, and then apply it to all connections."""
+        # The file comes first, so that a removal that has taken effect cannot be undone by a crash.
         if book != self._book:
             book.save(self._folder.members_file)
         self._book = book

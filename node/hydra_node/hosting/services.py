@@ -41,7 +41,10 @@ _READY_EVENT = {HostService.VALIDATOR: "staked", HostService.PAGE: "gateway"}
 
 
 def spare_resources(folder: HostFolder, client: ChainClient) -> HostResources:
-    """Return what the validator can give to a further campaign, after its reservations for running jobs. Blocking."""
+    """Return the memory and the disk space that a host's validator could use for another campaign. Blocking.
+
+    The disk space excludes what it has reserved for running jobs.
+    """
     free = shutil.disk_usage(folder.path).free
     for file in (folder.path / HostService.VALIDATOR).glob("nodes/*/*/reserved/*/[0-9]*"):
         with contextlib.suppress(FileNotFoundError, ValueError):  # the validator skips such a file too
@@ -103,7 +106,7 @@ class SupervisedProcess(ABC):
 
 @dataclass
 class OrganizerPage(SupervisedProcess):
-    """The dashboard of the owner of the network in `folder`."""
+    """The child process that serves the dashboard from which the owner runs the hosted network in `folder`."""
 
     folder: HostFolder
 
@@ -131,21 +134,24 @@ class OrganizerPage(SupervisedProcess):
 
 @dataclass
 class ServiceProcess(SupervisedProcess):
-    """The validator or the page for phones of the network in `folder`."""
+    """The child process that runs the validator, or the web page for phones, of the hosted network in `folder`."""
 
     folder: HostFolder
     service: HostService
 
     @property
     def home(self) -> Path:
+        """The service's own Hydra home directory, inside the host's folder."""
         return self.folder.path / self.service
 
     @property
     def member_key(self) -> bytes:
+        """The public key with which the service connects to the hosted network as a member."""
         return Identity.from_seed(self.folder.access(self.service).secret).public_key
 
     @property
     def account(self) -> str:
+        """The address of the service's wallet on the hosted chain."""
         return Wallet.from_key(self._private_key).for_host(self.folder.identity().public_key).address
 
     @property

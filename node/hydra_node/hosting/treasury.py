@@ -21,7 +21,10 @@ from hydra_node.system.filesystem import private_directory
 
 OPERATOR = "operator"
 GAS_WEI = 10**6 * ETHER.unit
-"""More than a member can ever spend, so that nobody has to think of gas. The host limits each member's time instead."""
+"""The ether that each member gets for gas.
+
+It is more than one can ever spend: the host limits each member's time instead.
+"""
 TREASURY_WEI = 10**6 * GAS_WEI
 PARAMETERS = Parameters(
     Profile.DEVNET,
@@ -38,15 +41,15 @@ PARAMETERS = Parameters(
 
 
 def account_of(folder: HostFolder) -> Address:
-    """Return the treasury's account. Like that of any wallet, it is derived for the network."""
+    """Return the address of a hosted network's treasury, which deploys the contracts and hands out credits."""
     return to_canonical_address(wallet_of(folder).for_host(folder.identity().public_key).address)
 
 
 def require_this_release(folder: HostFolder) -> None:
-    """Raise HydraError if another release has created the network in `folder`, which then stays as it is.
+    """Raise HydraError if a different release of Hydra has created the hosted network in `folder`.
 
-    Contracts cannot be upgraded. Unlike a public chain, this one does not run without its host, so only that release
-    can still pay out its credits. They are worth nothing on any other network.
+    Contracts cannot be upgraded, so that network is left as it is. Unlike a public chain, it does not run without its
+    host, so only that release can still pay out its credits. They are worth nothing on any other network.
     """
     if not folder.deployment_file.exists():
         return
@@ -70,7 +73,10 @@ def wallet_of(folder: HostFolder) -> Wallet:
 
 
 class Treasury:
-    """The treasury of the running network in `folder`. Its methods block, and amounts are in wei."""
+    """The account that deploys a running hosted network's contracts, and gives its members their tokens and gas.
+
+    Its methods block.
+    """
 
     def __init__(self, folder: HostFolder) -> None:
         self.folder = folder
@@ -78,7 +84,10 @@ class Treasury:
         self.sender = Sender(self.rpc, wallet_of(folder), private_directory(folder.path / "treasury"))
 
     def deploy(self) -> Deployment:
-        """Deploy the contracts unless the network has them. Raises HydraError if they are lost."""
+        """Deploy the contracts if the network is new, and return their addresses.
+
+        Raises HydraError if they were deployed before but the chain no longer has them.
+        """
         file = self.folder.deployment_file
         if not file.exists():
             parameters = Parameters(PARAMETERS.profile, **PARAMETERS.overrides, operator=self.sender.address)
@@ -92,7 +101,10 @@ class Treasury:
         return deployment
 
     def fund_members(self, deployment: Deployment, *members: GroupMember) -> None:
-        """Give newcomers their credits and gas. It is safe to repeat."""
+        """Give new members the tokens with which they start, and ether for gas.
+
+        Those who are funded already get nothing.
+        """
         grants = {}
         for member in members:
             # Only a transaction of its own lowers an account's ether, whereas a permit lets others move its credits.

@@ -1,6 +1,9 @@
-"""Content-addressed storage with the CIDs and formats of IPFS.
+"""Content-addressed storage with the formats of IPFS, in which datasets and models are kept.
 
-`ipld` defines the formats, `blockstore` keeps blocks on disk, and `kubo` offers them through Kubo's RPC API. The
-package imports only `system` and `errors`; missing blocks arrive through callbacks that `p2p.host` supplies.
-Start reading at `kubo.client.IpfsClient`.
+Content is split into *blocks*, each named by its hash, the *CID*. Blocks link to others by CID and so form a *DAG*. A
+*pin* keeps a root and all its descendants from garbage collection.
+
+`ipld` defines these formats, `blockstore` keeps blocks on disk, and `kubo` offers them through the RPC API of Kubo, the
+reference implementation of IPFS. `atomic_files` and `threads` are helpers. The package knows nothing of peers: missing
+blocks arrive through callbacks that `p2p.host` supplies. Start reading at `kubo.client.IpfsClient`.
 """

@@ -1,4 +1,4 @@
-"""Crash-safe file operations."""
+"""Writes files and directories so that a crash leaves either the old state or the complete new one."""
 
 import os
 import secrets
@@ -12,19 +12,20 @@ from hydra_node.system import filesystem
 
 
 def move(path: Path, target: Path) -> None:
-    """Rename within one file system."""
+    """Rename a file or directory within one file system, replacing `target`, and flush the source's directory."""
     filesystem.replace(path, target)
     filesystem.sync_directory(path.parent)
 
 
 @contextmanager
 def atomic_write(path: Path) -> Iterator[BinaryIO]:
-    """Yield a temporary file that atomically replaces `path` on success."""
+    """Yield a temporary binary file, which is flushed and replaces `path` if the block ends without an error."""
     temporary = _temporary_path(path)
     try:
         with temporary.open("xb") as file:
             yield file
             file.flush()
+            # Without this, a power cut could leave the new name with no content.
             os.fsync(file.fileno())
         move(temporary, path)
     finally:

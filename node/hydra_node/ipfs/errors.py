@@ -20,7 +20,7 @@ class BlockNotFoundError(StorageError):
 
 
 class MalformedNodeError(StorageError, RefusedInputError):
-    """A block matches its CID but violates its codec or the UnixFS format."""
+    """A block matches its CID, but its content is not valid dag-cbor, dag-pb or UnixFS."""
 
 
 class TooLargeError(StorageError, RefusedInputError):
@@ -28,19 +28,19 @@ class TooLargeError(StorageError, RefusedInputError):
 
 
 class QuotaExceededError(StorageError):
-    """The store has no room for more blocks."""
+    """Storing more blocks would exceed the disk quota that the user has set."""
 
 
 class NotPinnedError(StorageError):
-    """The CID is not pinned."""
+    """A CID that was to be unpinned has no pin in this block store."""
 
 
 class StorageUnavailableError(StorageError):
-    """The storage node is unreachable or timed out."""
+    """The IPFS node that a client talks to, Hydra's embedded one or a Kubo daemon, is unreachable or timed out."""
 
 
 class ContentNotFoundError(StorageError):
-    """The storage node could not find the content, in its store or among its peers."""
+    """An IPFS node could not find the content, in its own store or among its peers."""
 
 
 INVALID_CONTENT = (InvalidCidError, MalformedNodeError, TooLargeError)

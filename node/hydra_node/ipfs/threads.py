@@ -23,14 +23,18 @@ _decoder = ShrinkingPool(1, "decoder")
 
 
 async def to_store_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-    """Like `asyncio.to_thread`, for a function that never waits for an `IpfsClient` or the network."""
+    """Like `asyncio.to_thread`, but in the block store's own thread pool.
+
+    `function` must never wait for an `IpfsClient` or the network, since answering those needs this pool.
+    """
     call = partial(function, *args, **kwargs)
     return await asyncio.get_running_loop().run_in_executor(_pool, contextvars.copy_context().run, call)
 
 
 async def to_decoding_thread(function: Callable[[*Args], T], /, *args: *Args) -> T:
-    """Call a function that decodes one block. There is one thread for all of them.
+    """Call a function that decodes a block in a worker thread, so that a large block cannot stall the event loop.
 
-    Python runs one thread at a time, so more would be no faster, and the event loop would wait for a turn behind each.
+    All such calls share one thread. Python runs one thread at a time, so more would be no faster, and the event loop
+    would wait for a turn behind each.
     """
     return await asyncio.get_running_loop().run_in_executor(_decoder, function, *args)

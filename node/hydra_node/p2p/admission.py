@@ -72,7 +72,7 @@ class MemberFilter:
         self._changed = asyncio.Event()
 
     def member_of(self, peer_id: PeerId) -> bytes | None:
-        """Return the public key of the member that runs a connected peer, or None for the host or an unconnected peer."""
+        """Return the public key of the member that runs a connected peer, or None if there is none."""
         return self._member_of.get(peer_id)
 
     def entry_of(self, peer_id: PeerId) -> MemberEntry | None:

@@ -88,13 +88,16 @@ class Config(Options):
 
     @classmethod
     def from_settings(cls, texts: Mapping[str, str], **given: Any) -> Self:
-        """Like `load`, but with the settings in `texts` instead of those of the environment and the file."""
+        """Build a configuration from settings that are given as `texts` by name, and from the attributes in `given`.
+
+        Unlike `load`, this reads neither the environment nor the configuration file.
+        """
         names = options_of(cls).keys() - given.keys()
         found = {name: parse_setting(name, text) for name, text in texts.items() if text and name in names}
         return cls(**{"home": default_home(), **found, **given})
 
     def environment(self) -> dict[str, str]:
-        """Return the variables from which another process loads this configuration, whatever its file says."""
+        """Return the environment variables that give a child process this same configuration, overriding its file."""
         variables = {"HYDRA_HOME": str(self.home)}
         for name in SETTINGS.keys() & vars(self).keys():
             value = getattr(self, name) or ""
@@ -118,7 +121,7 @@ SETTINGS = {
 
 
 def parse_setting(name: str, text: str) -> Any:
-    """Return the value of a setting that is given as text. Raises InvalidConfigError."""
+    """Convert the text of the setting `name`, as in the configuration file, to its value. Raises InvalidConfigError."""
     try:
         return SETTINGS[name].parse(text)
     except InvalidOptionError as error:
@@ -126,7 +129,10 @@ def parse_setting(name: str, text: str) -> Any:
 
 
 def read_setting(home: Path, name: str) -> Any:
-    """Return the current value of one setting, even if others are invalid. Raises InvalidConfigError."""
+    """Return one setting's current value from the environment, the file in `home`, or its default.
+
+    Invalid values of other settings do not matter. Raises InvalidConfigError.
+    """
     text = current(home).get(name)
     return parse_setting(name, text) if text else SETTINGS[name].default
 
@@ -146,13 +152,16 @@ def config_file(home: Path | str | None = None) -> Path:
 
 
 def current(home: Path | str | None = None) -> dict[str, str]:
-    """Return the settings that the environment or the file has. An empty variable hides the file's value."""
+    """Return the texts of all settings that are set, by name. An environment variable overrides the configuration file.
+
+    That holds for an empty variable too, which thus restores the default.
+    """
     from_variables = {name: os.environ[variable_of(name)] for name in SETTINGS if variable_of(name) in os.environ}
     return saved(home) | from_variables
 
 
 def saved(home: Path | str | None = None) -> dict[str, str]:
-    """Return the settings in the configuration file, or {} if it does not exist. Raises InvalidConfigError."""
+    """Return the texts of the settings in the configuration file, or {} if there is none. Raises InvalidConfigError."""
     path = config_file(home)
     try:
         with filesystem.open_shared(path) as file:
@@ -172,14 +181,14 @@ def saved(home: Path | str | None = None) -> dict[str, str]:
 
 
 def variable_of(name: str) -> str:
-    """Return the environment variable of a setting. Raises InvalidConfigError if there is no such setting."""
+    """Return the name of a setting's environment variable, such as HYDRA_RPC. Raises InvalidConfigError if unknown."""
     if name not in SETTINGS:
         raise InvalidConfigError(f"unknown setting {name[:80]!r}", expected=f"one of {', '.join(SETTINGS)}")
     return f"HYDRA_{name.upper()}"
 
 
 def update(values: Mapping[str, str | None], home: Path | None = None) -> None:
-    """Save settings atomically, keeping the file's comments. None removes a setting."""
+    """Write settings to the configuration file atomically, keeping its comments. The value None removes a setting."""
     path = config_file(home)
     content = filesystem.read_shared(path) if path.exists() else b""
     document = tomlkit.parse(content.decode(terminal.encoding_of(content)))
@@ -194,14 +203,20 @@ def update(values: Mapping[str, str | None], home: Path | None = None) -> None:
 
 @dataclass(frozen=True)
 class LimitSource:
-    """Where a trainer's limits come from: its `arguments` unless None, the settings of `home`, and the `defaults`."""
+    """Reads a trainer's current resource limits, which the owner may change in the settings while the trainer runs.
+
+    Attributes:
+        home: The directory whose configuration file applies.
+        arguments: Limits that override the settings, by name. Those that are None are ignored.
+        defaults: The limits that apply where neither an argument nor a setting is given.
+    """
 
     home: Path
     arguments: Mapping[str, Any] = field(default_factory=dict)
     defaults: Limits = field(default_factory=Limits)
 
     def read(self) -> Limits:
-        """Return the limits that hold now. Raises InvalidConfigError."""
+        """Read the settings again, and return the resource limits that hold now. Raises InvalidConfigError."""
         texts = current(self.home)
         settings = {name: parse_setting(name, texts[name]) for name in options_of(Limits) if texts.get(name)}
         arguments = {name: value for name, value in self.arguments.items() if value is not None}
@@ -209,6 +224,9 @@ class LimitSource:
 
 
 def apply_priority(home: Path) -> None:
-    """Give this process the priority that the settings of `home` ask for. It should do nothing but train."""
+    """Lower this process's CPU and disk priority, unless the setting `priority` is "normal".
+
+    This affects the whole process, so call it only in one that does nothing but train.
+    """
     if LimitSource(home).read().priority is Priority.LOW:
         priority.lower()

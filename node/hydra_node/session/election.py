@@ -1,4 +1,8 @@
-"""Elect the one process of a data directory that runs its node, and fail over when that process exits."""
+"""Chooses the one process that runs a wallet's peer, among those that share its data directory.
+
+Two processes with one peer key would receive each other's traffic, but a command, the background daemon and a trainer
+may all be running. The process with the highest `registry.Rank` runs the peer, and another takes over when it exits.
+"""
 
 from __future__ import annotations
 
@@ -28,10 +32,15 @@ Start = Callable[[], contextlib.AbstractAsyncContextManager["Host"]]
 
 
 class ElectionCandidate:
-    """A process that can run the node of `folder` by entering `start()`.
+    """Runs the peer of a data directory in this process, whenever no other process has a better claim to do so.
+
+    Args:
+        folder: The data directory.
+        me: This process's entry in that directory's registry, which holds its rank.
+        start: Returns a context manager that runs the peer.
 
     Attributes:
-        host: The node, while this process runs it.
+        host: The running peer and its services while this process has them, and otherwise None.
     """
 
     def __init__(self, folder: Path, me: Registration, start: Start) -> None:
@@ -43,13 +52,14 @@ class ElectionCandidate:
 
     @contextlib.asynccontextmanager
     async def run_election(self) -> AsyncIterator[None]:
-        """Run the node whenever it is this process's turn. A stop request cancels the calling task.
+        """For the duration of an `async with` block, start and stop the peer as other processes come and go.
 
-        With the rank EXCLUSIVE, `host` is set on entry and never changes.
+        A request to stop this process cancels the calling task. With the rank EXCLUSIVE, `host` is set on entry and
+        never changes.
 
         Raises:
             DirectoryBusyError: Another process has the same rank, which only commands may share, or does not yield.
-            HydraError: The node failed to start.
+            HydraError: The peer failed to start.
         """
         rank = self._me.record.rank
         caller = asyncio.current_task()

@@ -83,17 +83,20 @@ class Limits(Options):
 
     @classmethod
     def for_volunteer(cls) -> Self:
-        """Return the defaults of a trainer that runs in the background while its owner works."""
+        """Return the default limits of a background trainer: half of the cores, and a pause under other load."""
         cores = psutil.cpu_count(logical=False) or 1
         return cls(threads=max(1, cores // 2), busy_limit=VOLUNTEER_BUSY_LIMIT)
 
     @property
     def usable_threads(self) -> int:
-        """`threads`, capped at the computer's. More would wait for each other, and dilute the measured CPU time."""
+        """The setting `threads`, but at most the computer's logical cores.
+
+        More threads would wait for each other, and dilute the measured CPU time.
+        """
         return min(self.threads, psutil.cpu_count() or self.threads)
 
     def describe(self) -> dict[str, str]:
-        """Return the limits in words, by subject."""
+        """Return the limits in words, by subject, such as {"hours": "all day", "on battery": "pause"}."""
         processor = f"{self.usable_threads} of {psutil.cpu_count()} threads, at {self.priority} priority"
         if self.cpu_limit < 1:
             processor += f", {self.cpu_limit:.0%} of the time"

@@ -43,7 +43,11 @@ CANNOT_SIGN = "without a wallet and a network, it neither reveals data nor claim
 
 @dataclass(frozen=True)
 class WalletNode:
-    """The node of a session's wallet. A method that is given a chain `client` also discovers peers on chain."""
+    """A wallet's peer-to-peer node: its data directory, and the ways to run a peer with it.
+
+    `ephemeral` and `guest` start a temporary peer that only fetches. `shared`, `exclusive` and `serve` run the wallet's
+    own peer, in turn with other processes. A method that is given a chain `client` also discovers peers on chain.
+    """
 
     session: Session
 
@@ -54,21 +58,23 @@ class WalletNode:
 
     @property
     def status_command(self) -> str:
-        """The command that shows the node in this data directory."""
+        """The `hydra-node volunteer status` command line that shows this node, to suggest to the user."""
         folder = f" --data-dir {terminal.quote(self.folder)}" if self.session.config.data_dir else ""
         return self.session.command("volunteer status") + folder
 
     def block_store(self) -> BlockStore:
+        """Open the node's block store, whose quota follows the setting `disk_limit`. The node need not be running."""
         from hydra_node.ipfs.blockstore.store import BlockStore
 
         return BlockStore(self.folder / "store", _follow_disk_limit(self.session.config.home))
 
     def secrets(self) -> SecretStore:
+        """Open the node's store of secrets that must survive a restart, such as what reveals a committed submission."""
         return SecretStore(self.folder / "secrets")
 
     @contextlib.asynccontextmanager
     async def ephemeral(self, client: ChainClient | None = None) -> AsyncIterator[Host]:
-        """Run a peer with temporary storage, to fetch documents."""
+        """Run a temporary peer with a temporary block store, to fetch documents without keeping them."""
         with filesystem.scratch_folder("hydra-") as folder:
             async with self._with(data_dir=folder, listen="").guest(client) as host:
                 yield host
@@ -87,7 +93,15 @@ class WalletNode:
 
     @contextlib.asynccontextmanager
     async def shared(self, client: ChainClient, *jobs: int) -> AsyncIterator[Host]:
-        """Yield a guest, and run the node whenever no other process does. The caller handles `jobs` itself."""
+        """Give a command a temporary peer, and also run the wallet's own peer whenever no other process does.
+
+        Args:
+            client: The connection to the chain.
+            *jobs: The jobs that the caller handles itself, so that the background duties leave them alone.
+
+        Yields:
+            The temporary peer, which shares the wallet's block store.
+        """
         with self._register(Rank.COMMAND, client) as me:
             me.update(attending=jobs)
             candidate = ElectionCandidate(self.folder, me, partial(self.running, client))
@@ -98,14 +112,21 @@ class WalletNode:
     async def exclusive(
         self, client: ChainClient, options: PeerOptions | None = None, *, is_protected: bool = False
     ) -> AsyncIterator[tuple[Host, Registration]]:
-        """Take the node over for a role that needs the wallet's peer key.
+        """Run the wallet's peer in this process, under the key by which the chain knows it, as a trainer must.
 
-        Yields the node, and the registration in which a trainer publishes its jobs. Arguments are as for `running`
-        and `ProcessRecord`.
+        The background daemon hands the peer over for as long as the block lasts.
+
+        Args:
+            client: The connection to the chain.
+            options: How the peer presents itself to others.
+            is_protected: Whether `volunteer stop` must spare this process.
+
+        Yields:
+            The running peer, and this process's entry in the registry, in which a trainer lists its jobs.
 
         Raises:
             DirectoryBusyError: Another such role runs in this data directory.
-            WalletInUseError: One runs elsewhere, at the start or later.
+            WalletInUseError: One runs on another machine, at the start or later.
         """
         with self._register(Rank.EXCLUSIVE, client) as me:
             me.update(is_protected=is_protected)
@@ -126,10 +147,14 @@ class WalletNode:
         is_named: bool = False,
         on_idle: Callable[[], None] = lambda: None,
     ) -> AsyncIterator[Host]:
-        """Run the node. With `client`, it also performs the wallet's duties.
+        """Run the wallet's peer for the duration of an `async with` block, without regard for other processes.
 
-        Without `options`, it relays for nobody, since it probably runs in a home. A node `is_named` if the chain
-        knows it by its peer key; see `peer_key`.
+        Args:
+            client: With a connection to the chain, the node also performs the wallet's duties, such as claiming
+                rewards.
+            options: How the peer presents itself. By default it relays for nobody, since it probably runs in a home.
+            is_named: Whether to use the peer key by which the chain knows the wallet; see `peer_key`.
+            on_idle: Called whenever no duty is left.
         """
         from hydra_node.p2p.node.peer import PeerOptions
 
@@ -146,7 +171,14 @@ class WalletNode:
     async def serve(
         self, client: ChainClient | None, report: Listener, *, relays: bool, until_idle: bool = False
     ) -> None:
-        """Be the daemon: run the node whenever no trainer or validator does, until canceled or `until_idle`."""
+        """Do the background daemon's work: run the wallet's peer and its duties whenever no trainer or validator does.
+
+        Args:
+            client: The connection to the chain, if there is a network.
+            report: Is told when the peer starts to serve.
+            relays: Whether to relay traffic for other peers.
+            until_idle: Return once no duty is left, instead of running until canceled.
+        """
         from hydra_node.p2p.node.peer import PeerOptions
 
         relay_limit = read_setting(self.session.config.home, "relay_limit") if relays else 0
@@ -171,7 +203,10 @@ class WalletNode:
                 await finished.wait()
 
     def hand_over(self, report: Listener, job: int, submission: int | None = None) -> None:
-        """Leave the wallet's duties to the daemon, which is started if necessary. Blocking."""
+        """Make sure that the background daemon runs, so that a command can exit and leave a job's remaining work to it.
+
+        `report` gets a notice about that for `job` and `submission`. Blocking.
+        """
         record = self.session.daemon.ensure_running(self.session)
         does = "serves your jobs" + (" and claims your rewards" if record.unlocked else ", but cannot claim")
         text = f"a background node {does}; see: {self.status_command}"
@@ -254,7 +289,10 @@ def _log_event(event: Event) -> None:
 
 
 def network_and_account(client: ChainClient | None) -> dict[str, str]:
-    """Return the network and the account of a chain connection, for `ProcessRecord.serves`."""
+    """Return the "network" and the "account" of a chain connection, which processes that share a node compare.
+
+    A connection that cannot sign has no account, and without a connection the result is empty.
+    """
     if client is None:
         return {}
     serves = {"network": f"{client.deployment.chain_id}:{client.escrow.address}"}

@@ -24,9 +24,10 @@ _THREAD_GRACE_SECONDS = 1.0
 
 
 class Operation(Generic[T]):
-    """Work that runs in a thread of its own, such as a trainer. It ends with the process, so wait for it or cancel it.
+    """A handle on work that runs in a thread of its own, such as a trainer. Use it to wait, watch events, or cancel.
 
-    As a context manager, it is canceled on exit. Ctrl-C cancels whatever is being waited for.
+    The thread ends with the process, so wait for the work or cancel it. As a context manager, it is canceled on exit.
+    Ctrl-C cancels whatever is being waited for.
     """
 
     def __init__(self, listener: Listener, on_stop: Callable[[], None]) -> None:
@@ -40,7 +41,13 @@ class Operation(Generic[T]):
 
     @classmethod
     def start(cls, work: Work[T], listener: Listener, on_stop: Callable[[], None] = lambda: None) -> Self:
-        """Start `work`. `on_stop` is called when it is canceled and when it has ended, to release blocked threads."""
+        """Run the coroutine that `work` returns on an event loop in a new thread, and return a handle on it.
+
+        Args:
+            work: Is given a function to report events to, and returns the coroutine.
+            listener: Receives each event.
+            on_stop: Called when the work is canceled and when it has ended, to release threads that are blocked.
+        """
         allow_many_open_files()
         self = cls(listener, on_stop)
         self._thread = threading.Thread(target=lambda: tasks.run(self._run(work)), name="hydra", daemon=True)
@@ -155,7 +162,10 @@ class Operation(Generic[T]):
 
 @contextlib.contextmanager
 def report_if_canceled(report: Listener, event: Event) -> Iterator[None]:
-    """Report how to resume, if the enclosed part of a coroutine is canceled."""
+    """Report `event` if the enclosed part of a coroutine is canceled, as by Ctrl-C.
+
+    The event usually says how to resume.
+    """
     try:
         yield
     except asyncio.CancelledError:

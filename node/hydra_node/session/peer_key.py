@@ -53,13 +53,16 @@ def local_identity(client: ChainClient, folder: Path) -> Identity:
 
 
 async def require_unused(guest: Host, peer_id: PeerId, known: Sequence[PeerAddress], own_run: bytes = b"") -> None:
-    """Raise WalletInUseError if a node with the key of `peer_id` answers.
+    """Check that no other machine runs a node with this wallet's peer key, by trying to connect to one.
 
     Args:
-        guest: A peer with another key.
-        peer_id: The wallet's peer.
+        guest: A temporary peer with another key, which dials.
+        peer_id: The wallet's peer ID.
         known: The addresses at which to try it.
-        own_run: The incarnation of this machine's node, if that is running. An address may lead back to it.
+        own_run: The random bytes that identify this machine's node, if that is running. An address may lead back to it.
+
+    Raises:
+        WalletInUseError: Another node answers with that key.
     """
     answered = await guest.node.incarnation_at(peer_id, known)
     if answered not in (None, own_run):
@@ -75,7 +78,7 @@ async def require_unused(guest: Host, peer_id: PeerId, known: Sequence[PeerAddre
 
 
 async def watch(host: Host, start_guest: StartGuest) -> NoReturn:
-    """Raise WalletInUseError once another node is found with the key of `host`.
+    """Check every minute whether another machine uses the peer key of `host`, and raise WalletInUseError if one does.
 
     That happens when a laptop wakes up after a second machine has taken over. Only the node whose address record has
     been replaced notices, so one of the two goes on.

@@ -1,7 +1,7 @@
-"""Keep unattended work going through failures that pass: an outage of the chain or of a peer, and a full disk.
+"""Keeps unattended work going through temporary failures: an outage of the chain or of a peer, and a full disk.
 
-Every role follows from the chain and from files that survive a crash, so after such a failure it can simply start
-again. There is no limit on the attempts. The contracts' deadlines are the only ones that end a job.
+Every role derives its state from the chain and from files that survive a crash, so after such a failure it can simply
+start again. There is no limit on the attempts. The contracts' deadlines are the only ones that end a job.
 """
 
 import asyncio
@@ -48,7 +48,7 @@ _log = logging.getLogger(__name__)
 
 
 class Cause(Enum):
-    """A reason for a failure that can pass without anybody's help on this machine, or by freeing space."""
+    """The kind of a temporary failure, after which work is tried again instead of being given up."""
 
     FULL_DISK = auto()
     CHAIN = auto()
@@ -62,7 +62,7 @@ _full_disks: dict[Path, dict[Cause, float]] = {}
 
 
 def transient_cause(error: BaseException) -> Cause | None:
-    """Return the cause of a failure, or None if trying again would not help."""
+    """Return which kind of temporary failure an error is, such as a full disk, or None if a retry would not help."""
     origins = list(_origins(error))
     if any(map(_is_lack_of_space, origins)):
         return Cause.FULL_DISK
@@ -90,7 +90,10 @@ def _is_lack_of_space(error: BaseException) -> bool:
 
 
 def is_disk_full(folder: Path) -> bool:
-    """Return whether the disk of a folder is full. A folder that does not exist has no disk."""
+    """Return whether the disk that holds `folder` has less than 16 MiB free.
+
+    It is False if the folder does not exist.
+    """
     try:
         return shutil.disk_usage(folder).free < MIN_FREE_BYTES
     except FileNotFoundError:
@@ -98,7 +101,10 @@ def is_disk_full(folder: Path) -> bool:
 
 
 async def retry_after_restore(work: Callable[[], Awaitable[T]]) -> T:
-    """Return the result of `work`, which begins again, with a fresh state, whenever a host restores an older backup."""
+    """Run `work` and return its result. Start it over whenever a hosted network's chain is restored from a backup.
+
+    Such a restore undoes transactions, so whatever `work` has read from the chain may be false.
+    """
     while True:
         try:
             return await work()
@@ -107,12 +113,15 @@ async def retry_after_restore(work: Callable[[], Awaitable[T]]) -> T:
 
 
 class Recovery:
-    """Repeats the work of one role after each failure that can pass. Its tasks share it, so a cause is reported once.
+    """Retries a role's work after temporary failures, such as an outage of the chain, a missing file or a full disk.
+
+    A role's tasks share one instance, so that each outage is reported once.
 
     Args:
-        folder: The role's data directory.
+        folder: The role's data directory, whose disk is checked for space.
         report: Receives a `Notice` when the role begins to wait.
-        waits_for_peers: Whether to wait for missing content. That of a job which ended long ago may never return.
+        waits_for_peers: Whether missing content counts as temporary. The files of a job that ended long ago may never
+            return.
         before_retry: Called in a thread before work is repeated. It raises if the work no longer makes sense.
     """
 
@@ -131,7 +140,10 @@ class Recovery:
         self._failed_at: dict[Cause, float] = {}
 
     async def run(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Return the result of `work`, which must be safe to repeat. Raises its error if that cannot pass."""
+        """Call `work` until it succeeds, with a growing pause after each temporary failure, and return its result.
+
+        `work` must be safe to repeat. Any other error is raised.
+        """
         pause = FIRST_PAUSE_SECONDS
         while True:
             try:
@@ -144,7 +156,10 @@ class Recovery:
             pause = min(2 * pause, MAX_PAUSE_SECONDS)
 
     def note(self, error: Exception) -> Cause:
-        """Report a failure unless its cause is known already, and return that. Raises `error` if it cannot pass."""
+        """Classify an error: return its cause if it is temporary, and otherwise raise it again.
+
+        The user is told of a temporary failure, unless one with the same cause has occurred recently.
+        """
         first = error
         while isinstance(first, ExceptionGroup):
             first = first.exceptions[0]
@@ -161,7 +176,10 @@ class Recovery:
         return cause
 
     async def watch_disk(self) -> None:
-        """Report a full disk until canceled, even if the work only stalls and no error gets this far."""
+        """Check the free disk space at intervals until canceled, and tell the user when the disk is full.
+
+        This covers work that only stalls on a full disk, and raises no error.
+        """
         while True:
             await asyncio.sleep(MAX_PAUSE_SECONDS)
             if is_disk_full(self._folder):
@@ -177,7 +195,10 @@ class Recovery:
         failed_at[cause] = now
 
     async def wait(self, cause: Cause, pause: float = MAX_PAUSE_SECONDS) -> None:
-        """Wait for `pause` seconds, and then until the disk has room if that was the cause."""
+        """Wait `pause` seconds before a retry.
+
+        If the `cause` was a full disk, also wait until the disk has room again.
+        """
         await asyncio.sleep(pause)
         while cause is Cause.FULL_DISK and is_disk_full(self._folder):
             self._report_once(cause, str(self._folder))

@@ -1,4 +1,4 @@
-"""The control channel between the processes of one data directory.
+"""Files through which the processes that share a node's data directory see each other, and ask each other to stop.
 
     control/ID.lock   held for the life of the process, so that the operating system releases it after a crash
     control/ID.json   its `ProcessRecord`
@@ -23,7 +23,10 @@ from hydra_node.system import filesystem, terminal
 
 
 class Rank(IntEnum):
-    """The claim of a process to run the node. It yields the node to any higher rank."""
+    """A process's priority for running the peer of a shared data directory.
+
+    It hands the peer over to any higher rank.
+    """
 
     COMMAND = 0
     SERVICE = 1  # the daemon
@@ -31,13 +34,15 @@ class Rank(IntEnum):
 
 
 class ProcessRecord(msgspec.Struct):
-    """The published state of a process.
+    """What a process tells the others that share a node's data directory about itself.
 
     Attributes:
+        pid: Its process ID.
+        rank: Its priority for running the node's peer.
         unlocked: Whether it can sign for the wallet.
         serves: Its "network" and "account", as far as it has them.
         address: The node's multiaddr, while this process runs the node.
-        attending: The jobs that it handles itself, and which the node therefore leaves alone.
+        attending: The jobs that it handles itself, and which the background duties therefore leave alone.
         until_idle: Whether it exits when no duty is left.
         is_protected: Whether `volunteer stop` spares it. Others depend on a validator or a gateway.
         validates: Whether it is a validator.
@@ -55,7 +60,7 @@ class ProcessRecord(msgspec.Struct):
 
 
 class Registration:
-    """This process's entry in the registry. Create it with `register`."""
+    """This process's entry among the processes that share a node's data directory. Create it with `register`."""
 
     def __init__(self, file: Path, record: ProcessRecord) -> None:
         self._file = file
@@ -63,23 +68,29 @@ class Registration:
         self.update()
 
     def update(self, **fields: object) -> None:
-        """Publish new values for fields of the record."""
+        """Change fields of this process's `ProcessRecord`, and write it to the file that the other processes read."""
         self.record = msgspec.structs.replace(self.record, **fields)
         filesystem.write_private(self._file, msgspec.json.encode(self.record))
 
     @property
     def must_stop(self) -> bool:
-        """Whether `request_stop` was called, or the data directory was deleted."""
+        """Whether another process has asked this one to exit, or the data directory has been deleted."""
         return self._file.with_suffix(".stop").exists() or not self._file.exists()
 
     def must_retire(self) -> bool:
-        """Return whether `request_retirement` was called."""
+        """Return whether this validator has been asked, as by `leave`, to finish its jobs and accept no others."""
         return self._file.with_suffix(".retire").exists()
 
 
 @contextlib.contextmanager
 def register(folder: Path, rank: Rank, *, unlocked: bool = False, **serves: str) -> Iterator[Registration]:
-    """List this process in the data directory `folder`. Raises HydraError if another one `serves` something else."""
+    """List this process among those that use the data directory `folder`, for the duration of a `with` block.
+
+    The other arguments become fields of its `ProcessRecord`.
+
+    Raises:
+        DirectoryBusyError: Another process uses the directory for a different network or account than `serves` names.
+    """
     control = filesystem.private_directory(filesystem.private_directory(folder) / "control")
     file = control / f"{secrets.token_hex(8)}.json"
     try:
@@ -99,10 +110,14 @@ def register(folder: Path, rank: Rank, *, unlocked: bool = False, **serves: str)
 
 
 def processes(folder: Path) -> dict[str, ProcessRecord]:
-    """Return the live processes by ID, and remove the entries of dead ones."""
+    """Return the records of the running processes that use the data directory `folder`, by registration ID.
+
+    The entries of processes that have died are removed on the way.
+    """
     found = {}
     for file in folder.glob("control/*.json"):
         try:
+            # A process ID could have been reused, but a lock that can be taken proves that its holder has gone.
             with FileLock(file.with_suffix(".lock"), timeout=0):
                 pass
         except Timeout:
@@ -115,7 +130,10 @@ def processes(folder: Path) -> dict[str, ProcessRecord]:
 
 
 def find_daemon(folder: Path) -> ProcessRecord | None:
-    """Return the record of a data directory's daemon, once its node serves peers."""
+    """Return the record of the background daemon that uses a data directory, or None if there is none.
+
+    The result is also None until some process runs the directory's peer.
+    """
     live = processes(folder).values()
     if not any(each.address for each in live):
         return None
@@ -123,7 +141,10 @@ def find_daemon(folder: Path) -> ProcessRecord | None:
 
 
 def request_stop(folder: Path, which: Callable[[ProcessRecord], bool] = lambda _: True) -> set[str]:
-    """Ask the live processes that `which` selects to exit as on Ctrl-C, and return their IDs."""
+    """Ask the processes of a data directory that `which` selects to exit as on Ctrl-C.
+
+    Return their registration IDs.
+    """
     asked = {name for name, each in processes(folder).items() if which(each)}
     for name in asked:
         (folder / "control" / f"{name}.stop").touch()

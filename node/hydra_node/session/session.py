@@ -1,4 +1,4 @@
-"""What a client shares with its handles: the wallet, the chain connection and the event callbacks."""
+"""`Session`, the state that all of a client's operations share: the wallet, the chain connection and the callbacks."""
 
 import hashlib
 import logging
@@ -45,24 +45,38 @@ class NoNetworkError(HydraError):
 
 
 class Daemon(Protocol):
-    """What workflows need from `daemon.background`, which they cannot import because its duties call the roles."""
+    """The interface to the background process that serves a wallet's jobs, which `daemon.background` implements.
+
+    The roles use it through this protocol. They cannot import that module, because it imports them.
+    """
 
     def ensure_running(self, session: "Session") -> ProcessRecord:
-        """Return the wallet's daemon. If there is none, start one that exits when no duty is left."""
+        """Return the record of the wallet's background process.
+
+        If none runs, start one that exits when it has no work.
+        """
 
     async def perform_duties(
         self, session: "Session", host: "Host", client: ChainClient, account: str, on_idle: Callable[[], None]
     ) -> None:
-        """Perform the duties of `account` in this process until canceled, and call `on_idle` whenever none is left."""
+        """Do what the jobs of `account` need, such as revealing data and claiming rewards, until canceled.
+
+        `on_idle` is called whenever nothing is left to do.
+        """
 
 
 @dataclass(eq=False)
 class Session:
-    """One configuration in use. The wallet is unlocked, and the chain is contacted, when they are first needed.
+    """What a client's operations share: its configuration, its wallet, its chain connections and its user's callbacks.
+
+    The wallet is unlocked, and the chain is contacted, when they are first needed.
 
     Attributes:
+        config: The settings.
         report: Receives every event.
         agrees: Answers a question before tokens are spent or something irreversible is done.
+        daemon: Starts the wallet's background process.
+        given_password: The wallet's password, once it is known.
         only_to_withdraw: Whether this is the result of `for_withdrawal`, which accepts an older release's network.
     """
 
@@ -74,10 +88,14 @@ class Session:
     only_to_withdraw: bool = False
 
     def note(self, text: str) -> None:
+        """Report a line of information to the user."""
         self.report(Note(text))
 
     def confirm(self, question: str) -> None:
-        """Raise HydraError unless the user agrees. A reply such as "no" is true in Python, so only True counts."""
+        """Ask the user a yes-or-no question, and raise HydraError unless the user agrees.
+
+        A reply such as "no" is true in Python, so only the value True counts.
+        """
         if self.agrees(question) is not True:
             raise HydraError(f"not confirmed: {question}", expected="confirm to return True")
 
@@ -85,15 +103,20 @@ class Session:
 
     @property
     def keystore(self) -> Path:
+        """The directory that holds the wallets' files."""
         return self.config.keystore or self.config.home / "keystore"
 
     @property
     def wallets(self) -> WalletStore:
+        """The encrypted wallets in the keystore directory."""
         return WalletStore(self.keystore)
 
     @cached_property
     def wallet_name(self) -> str:
-        """The configured wallet's name, or that of the only one. Creating a second one later does not change it."""
+        """The name of the wallet in use: the configured one, or else the only one in the keystore, or else "me".
+
+        It is fixed on first use, so creating a second wallet does not change it.
+        """
         if self.config.wallet:
             return self.config.wallet
         found = list(self.keystore.glob("*.json"))
@@ -112,7 +135,7 @@ class Session:
 
     @property
     def has_wallet(self) -> bool:
-        """Whether the keystore has the wallet, which a hosted network does not need."""
+        """Whether the keystore has a file for the wallet in use. On a hosted network, a member needs none."""
         return any(each.name == self.wallet_name for each in self.wallets.list())
 
     @property
@@ -134,7 +157,7 @@ class Session:
 
     @property
     def key_file(self) -> Path | None:
-        """The file of the key that signs on a hosted network, or None if a wallet with a password signs."""
+        """The file of the key without a password that signs on a hosted network, or None if a wallet signs."""
         if self.host_key is None:
             return None
         file = self.member_keys(self.host_key).path(self.wallet_name)
@@ -143,6 +166,7 @@ class Session:
 
     @property
     def needs_password(self) -> bool:
+        """Whether signing needs the wallet's password, as it does on any network but a hosted one."""
         return self.key_file is None
 
     @property
@@ -162,7 +186,10 @@ class Session:
         return {each.address: each.name for each in wallets}
 
     def address_of(self, account: str) -> str:
-        """Resolve an address or wallet name. Raises HydraError, WalletNotFoundError, InvalidWalletError."""
+        """Return the chain address that `account` stands for, which is either an address or the name of a local wallet.
+
+        Raises HydraError, WalletNotFoundError or InvalidWalletError.
+        """
         if account.startswith("0x"):
             return parse_address(account)
         try:
@@ -175,7 +202,10 @@ class Session:
             ) from None
 
     def password(self, *, is_new: bool = False) -> Password:
-        """Return the wallet's password, which is read once. A prompt asks twice if it `is_new`."""
+        """Return the wallet's password, which is read or prompted for on first use.
+
+        A prompt asks twice if it `is_new`.
+        """
         if self.given_password is None:
             self.report(Busy(""))  # or a spinner would overwrite the prompt
             prompt = "New wallet password: " if is_new else "Wallet password: "
@@ -200,17 +230,17 @@ class Session:
 
     @property
     def host_key(self) -> bytes | None:
-        """The public key of the network's host, or None if the user has chosen the endpoint."""
+        """The public key of the host if the session uses a hosted network, and None on a public chain or a devnet."""
         return hosted_url.key_in(self.config.rpc)
 
     @property
     def networks_folder(self) -> Path:
-        """The directory of the deployment files that came from links."""
+        """The directory that holds the contracts' addresses of each network that the user has joined by a link."""
         return self.config.home / "networks"
 
     @property
     def joined_network(self) -> str | None:
-        """A name for files that no other link can claim, or None if the network is not from a link."""
+        """A directory name that is unique to the current network, or None unless that network was joined by a link."""
         if self.host_key is not None:
             return hosted_url.label_of(self.host_key)
         file = self.config.deployment
@@ -231,6 +261,7 @@ class Session:
 
     @property
     def devnet_folder(self) -> Path:
+        """The directory of the local development network, whether or not one exists."""
         return self.config.home / "devnet"
 
     @property
@@ -245,6 +276,7 @@ class Session:
 
     @property
     def has_network(self) -> bool:
+        """Whether a chain is configured, or a local development network has been started."""
         return bool(self.config.rpc or network_file.read(self.devnet_folder))
 
     def endpoint(self) -> str:
@@ -260,7 +292,10 @@ class Session:
         return url
 
     def bootstrap(self) -> list[str]:
-        """Return a hosted network's host, or the configured bootstrap peers, or else the devnet's."""
+        """Return the multiaddrs of the peers through which to join the peer-to-peer network.
+
+        These are the host of a hosted network, or else the configured bootstrap peers, or else those of the devnet.
+        """
         if access := hosted_url.access_in(self.config.rpc):
             from hydra_node.p2p.address import PeerAddress
             from hydra_node.p2p.identity import peer_id_of
@@ -273,16 +308,20 @@ class Session:
 
     @property
     def deployment_file(self) -> Path:
+        """The file with the contracts' addresses: the configured one, or else the devnet's."""
         return self.config.deployment or self.devnet_folder / "deployment.json"
 
     def for_withdrawal(self) -> "Session":
-        """Return the session for a command that only gets funds out, which works on an older release's network too."""
+        """Return a session for commands that only get funds out, such as `claim`.
+
+        Unlike an ordinary session, it also connects to a network that an older release of Hydra has deployed.
+        """
         if self.only_to_withdraw or not self.has_network or not Deployment.load(self.deployment_file).is_older:
             return self
         return replace(self, only_to_withdraw=True)
 
     def membership(self) -> "Membership | None":
-        """Return what admits this machine's peers to a hosted network, or None on any other."""
+        """Return the credentials with which this machine's peers enter a hosted network, or None on any other."""
         from hydra_node.p2p.admission import Membership
         from hydra_node.p2p.identity import Identity, peer_id_of
 
@@ -292,23 +331,29 @@ class Session:
         return Membership(peer_id_of(access.host_key), Identity.from_seed(access.secret), access.proxy)
 
     def reconfigure(self, config: Config) -> None:
-        """Use another network from now on, and forget the connections to the former."""
+        """Switch to a new configuration, as after joining a network, and drop the old chain connections."""
         self.config = config
         for connection in ("signer", "reader"):
             vars(self).pop(connection, None)
 
     @cached_property
     def signer(self) -> ChainClient:
-        """A connection that signs with the wallet."""
+        """The cached connection to the chain that signs transactions. Its first use unlocks the wallet."""
         return self.connect(signing=True)
 
     @cached_property
     def reader(self) -> ChainClient:
-        """A connection that needs no wallet."""
+        """The cached connection for reading the chain, which needs no wallet or password."""
         return self.signer if "signer" in vars(self) else self.connect(signing=False)
 
     def connect(self, *, signing: bool, daemon: bool = False) -> ChainClient:
-        """Open a new connection and verify the deployment. That of a `daemon` outlasts any outage; see `start`."""
+        """Open a new connection to the chain, and check its contracts.
+
+        Args:
+            signing: Whether to unlock the wallet, so that the connection can send transactions.
+            daemon: Whether requests wait out an outage of any length, as unattended work needs. Pass such a connection
+                to `start`, so that stopping the work ends the wait.
+        """
         url = self.endpoint()
         chain = connect(
             url,
@@ -342,7 +387,13 @@ class Session:
     # Asynchronous work
 
     def start(self, work: Work[T], daemon: ChainClient | None = None) -> Operation[T]:
-        """Start work in the background. Once it stops, the connection of a `daemon` no longer waits out an outage."""
+        """Start asynchronous work in a thread of its own, and return a handle on it.
+
+        Args:
+            work: Is given a function to report events to, and returns a coroutine.
+            daemon: The work's connection to the chain, if that waits out outages. Once the work stops, it gives up
+                within seconds.
+        """
 
         def shorten_retry_timeout() -> None:
             if daemon is not None:
@@ -351,7 +402,7 @@ class Session:
         return Operation.start(work, self.report, shorten_retry_timeout)
 
     def run(self, work: Work[T]) -> T:
-        """Do asynchronous work, and return its result."""
+        """Run asynchronous work in a thread of its own, wait for it, and return its result. Ctrl-C cancels it."""
         return self.start(work).wait()
 
 

@@ -1,1 +1,5 @@
-"""Blocks on disk, with pins, garbage collection and repair. It builds on `ipld`. Start reading at `store`."""
+"""IPFS blocks on disk, with pins, garbage collection and repair.
+
+`store` reads and writes the blocks, and is where to start reading. `fetching` gets missing ones from peers, `tags`
+gives pins names, and `maintenance` has the background tasks.
+"""

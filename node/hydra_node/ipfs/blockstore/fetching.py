@@ -32,11 +32,11 @@ class Fetch(Protocol):
 
 
 FetchLeaves = Callable[[Cid, Sequence[Cid]], Awaitable[None]]
-"""A callback that downloads the missing leaves of a root from that root's providers, but may leave some out."""
+"""A callback that downloads data blocks of a file from many peers, given the root and their CIDs. It may miss some."""
 
 
 class DagBudget:
-    """Counts the distinct blocks of one DAG while it is fetched, and stops a DAG that takes more than it may.
+    """Limits the bytes, blocks and links of one DAG while it is downloaded, since a stranger may have built it.
 
     Blocks count whether or not they were stored before, and in an order that follows from the DAG alone. Every node
     therefore refuses the same DAGs, whatever its store held and whatever arrived first.
@@ -56,9 +56,9 @@ class DagBudget:
         self._lock = threading.Lock()
 
     def expect(self, cids: Sequence[Cid]) -> list[Cid]:
-        """Charge for blocks before they are fetched, and return those that are missing. Blocking.
+        """Count blocks against the download's limits before they are fetched, and return those that the store lacks.
 
-        All blocks of earlier calls must have arrived. Raises TooLargeError.
+        All blocks of earlier calls must have arrived. Blocking; raises TooLargeError.
         """
         self.count_arrivals()
         # Only here are the counts the same on every node, because no block is under way.
@@ -71,11 +71,17 @@ class DagBudget:
         return self._store.missing(cids)
 
     def charge_links(self, count: int) -> None:
-        """Charge for the links of a node. The next call of `expect` checks the sum."""
+        """Count the `count` links of a block against the download's limits.
+
+        The next call of `expect` checks the sum.
+        """
         self._cost += _LINK_COST * count
 
     def count_arrivals(self) -> int:
-        """Return how many blocks are stored. Blocking; raises TooLargeError if they have more than `max_bytes`."""
+        """Return how many of the download's blocks are in the store by now, and check their total size.
+
+        Blocking; raises TooLargeError if they have more than `max_bytes`.
+        """
         with self._lock:
             awaited = []
             for cid in self._awaited:
@@ -91,9 +97,12 @@ class DagBudget:
 
 
 class FetchingReader:
-    """An async block reader that runs disk I/O in threads.
+    """Reads blocks from the block store in asyncio code, and first fetches from peers those that are missing.
 
-    Missing blocks come from `fetch`. If `fetch_leaves` is given, `fetch_dag` uses it to download leaves in bulk.
+    Args:
+        store: The block store, which is accessed in threads.
+        fetch: Fetches missing blocks into the store. Without it, only stored blocks can be read.
+        fetch_leaves: Lets `fetch_dag` download the data blocks of a large file from many peers at once.
     """
 
     def __init__(self, store: BlockStore, fetch: Fetch | None = None, fetch_leaves: FetchLeaves | None = None) -> None:
@@ -102,7 +111,7 @@ class FetchingReader:
         self._fetch_leaves = fetch_leaves
 
     async def get(self, cid: Cid) -> bytes:
-        """Return a verified block. Raises ContentNotFoundError and propagates errors from `fetch`."""
+        """Return a verified block, and fetch it first if it is missing or corrupt. Raises ContentNotFoundError."""
         try:
             return await to_store_thread(self._store.get, cid)
         except BlockNotFoundError as error:
@@ -118,7 +127,10 @@ class FetchingReader:
             raise ContentNotFoundError(f"block {cid} not found: no peer delivered it") from error
 
     async def prefetch(self, cids: Sequence[Cid]) -> None:
-        """Fetch the missing blocks among `cids`, for as long as some of them arrive."""
+        """Fetch those of `cids` that the store lacks.
+
+        Raises ContentNotFoundError once an attempt brings none of them.
+        """
         if self._fetch is None:
             return
         missing = await to_store_thread(self._store.missing, cids)
@@ -134,10 +146,14 @@ class FetchingReader:
                     raise
 
     async def fetch_dag(self, root: Cid, budget: DagBudget | None = None) -> None:
-        """Fetch `root` and all its descendants. Raises TooLargeError as soon as they exceed the `budget`.
+        """Download the block `root` and all its descendants into the store, without pinning them.
 
-        This follows every link. If another party has named a dag-cbor node, check its shape with a schema first.
-        Files linked from a dag-cbor node are looked up separately, since their providers may not have that node.
+        This follows every link. If another party has named a dag-cbor node, check its shape with a schema first. Files
+        linked from a dag-cbor node are looked up separately, since their providers may not have that node.
+
+        Raises:
+            TooLargeError: The blocks exceed the `budget`.
+            ContentNotFoundError: No peer provides one of the blocks.
         """
         budget = budget or DagBudget(self._store)
         seen = {root}  # for all files, or many of them could each lead through the same large subtree
@@ -186,7 +202,7 @@ async def feed_block(walk: unixfs.FileWalk, block: bytes) -> bytes:
 
 
 def first_error(group: ExceptionGroup[Exception]) -> Exception:
-    """Return the first leaf of a nested exception group."""
+    """Return the first exception in an ExceptionGroup that is not itself a group."""
     error: Exception = group
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]

@@ -35,7 +35,11 @@ async def collect_garbage(store: BlockStore) -> None:
 
 
 async def complete_pins(store: BlockStore, reader: FetchingReader) -> None:
-    """Repair damaged pins until canceled. A failure is retried with backoff, or when the store changes."""
+    """Keep checking pinned content for missing blocks, and fetch those again from peers, until canceled.
+
+    All pins are checked, a few at a time, at the start and whenever a block is found corrupt or the quota changes. A
+    failed repair is retried with backoff.
+    """
     clock = asyncio.get_running_loop().time
     seen: tuple[int, ...] = ()
     failed: list[Cid] = []

@@ -88,7 +88,7 @@ class BlockStore:
         self.put_all({cid: data})
 
     def put_all(self, blocks: Mapping[Cid, bytes]) -> None:
-        """Store several blocks like `put`, but faster. If they exceed the quota, none is stored."""
+        """Verify and durably store several blocks, faster than one by one. If they exceed the quota, none is stored."""
         for cid, data in blocks.items():
             cid.verify(data)
             if len(data) > MAX_BLOCK_BYTES:
@@ -197,9 +197,10 @@ class BlockStore:
         """Protect a block and all its descendants from garbage collection.
 
         Raises:
-            BlockNotFoundError: A block to be pinned is missing.
+            BlockNotFoundError: The block or one of its descendants is not in the store.
         """
         with self._locked():
+            # Under the lock, so that garbage collection cannot delete a block between this check and the pin.
             missing = self.missing(self.walk(cid))
             if missing:
                 raise BlockNotFoundError(f"{cid} is incomplete: block {missing[0]} is missing", remedy="fetch it first")
@@ -207,7 +208,7 @@ class BlockStore:
             filesystem.sync_directory(self._pins)
 
     def unpin(self, cid: Cid) -> None:
-        """Remove a pin.
+        """Remove the pin of a root, so that garbage collection may delete its blocks.
 
         Raises:
             NotPinnedError: `cid` is not pinned.
@@ -222,9 +223,10 @@ class BlockStore:
         filesystem.sync_directory(self._pins)
 
     def discard(self, *cids: Cid) -> int:
-        """Unpin DAGs, delete their blocks unless they are pinned, and return the bytes freed.
+        """Unpin these roots, delete at once those of their blocks that no other pin keeps, and return the bytes freed.
 
-        Safe to retry after a crash. Tolerates missing or corrupt blocks in the DAG. Raises the same errors as `gc`.
+        Safe to retry after a crash. Tolerates missing or corrupt blocks under the roots. Raises the same errors as
+        `gc`.
         """
         removed = 0
         with self._locked():
@@ -240,7 +242,10 @@ class BlockStore:
         return removed
 
     def changes(self) -> tuple[int, ...]:
-        """Return a token that changes when any process updates the quarantine or the quota."""
+        """Return a value that changes whenever any process has found a corrupt block or changed the quota.
+
+        Those are the events after which pinned content may need a repair, or a failed repair may succeed.
+        """
         # Not the store's own folder: on Windows, every use of the lock creates and deletes a file there.
         return self._quarantine.stat().st_mtime_ns, self.quota or 0
 
@@ -253,15 +258,21 @@ class BlockStore:
         return roots
 
     def is_pinned(self, cid: Cid) -> bool:
-        """Return whether `cid` is one of `pins`."""
+        """Return whether `cid` is the root of a pin.
+
+        A block that is kept only as a descendant of one does not count.
+        """
         return (self._pins / str(cid)).exists()
 
     def walk(self, root: Cid) -> Iterator[Cid]:
-        """Yield `root` and each descendant once. Raises BlockNotFoundError if an inner node is missing."""
+        """Yield the CIDs of `root` and of each descendant once.
+
+        Raises BlockNotFoundError if a block with links is missing.
+        """
         return walk_dag(root, self._links)
 
     def present_sizes(self, roots: Iterable[Cid]) -> list[int]:
-        """Return the size of each stored block of possibly incomplete DAGs."""
+        """Return the size in bytes of each stored block under these roots, and skip the blocks that are missing."""
         return [self.size(cid) for root in roots for cid in walk_dag(root, self._available_links) if self.has(cid)]
 
     def _links(self, cid: Cid) -> Sequence[Cid]:
@@ -277,7 +288,7 @@ class BlockStore:
     # Maintenance
 
     def gc(self, *, grace_seconds: float = 0.0) -> list[str]:
-        """Delete blocks that are not pinned, and return their hex digests.
+        """Collect garbage: delete the blocks that no pin keeps, and return their digests in hexadecimal.
 
         Args:
             grace_seconds: Keep blocks written this recently, since they may be about to be pinned.
@@ -312,7 +323,7 @@ class BlockStore:
         return live
 
     def incomplete_pins(self, among: Iterable[Cid] | None = None) -> list[Cid]:
-        """Return the pins that have missing blocks, of all pins or of those `among` some roots."""
+        """Return the pinned roots under which a block is missing. If `among` is given, only those roots are checked."""
         incomplete = []
         for root in self.pins() if among is None else filter(self.is_pinned, among):
             try:

@@ -1,4 +1,8 @@
-"""Named pins. A tag is a small pinned node that links to a file, so removing it leaves other users' pins intact."""
+"""Named pins, called *tags*, with which several jobs can keep the same file independently.
+
+The block store does not count pins, so if two jobs pinned one file, the first to unpin it would expose it to garbage
+collection. A tag is instead a small pinned node that holds a name and links to the file.
+"""
 
 import threading
 from collections.abc import Callable
@@ -15,17 +19,20 @@ _CACHED_TAGS = 65_536
 
 
 def node(name: str, file: Cid) -> dag.Node:
-    """Return the node to pin in order to keep `file` under `name`."""
+    """Return the dag-cbor node of a tag.
+
+    Storing and pinning it keeps `file` under `name`, independently of other pins.
+    """
     return {"tag": name, "file": file}
 
 
 def exists(store: BlockStore, name: str, file: Cid) -> bool:
-    """Return whether a tag with this name keeps `file`."""
+    """Return whether the store has a named pin (a tag) that keeps `file` under `name`."""
     return store.is_pinned(Cid.of(Multicodec.DAG_CBOR, dag.encode(node(name, file))))
 
 
 def read(store: BlockStore, pin: Cid) -> tuple[str, Cid]:
-    """Return a tag's name and file. Any other pin has an empty name and refers to itself."""
+    """Return the name of a pin and the content that it keeps. A pin that is no tag yields "" and its own CID."""
     try:
         return _read(store, pin)
     except StorageError:  # removed concurrently, or awaiting repair
@@ -44,7 +51,7 @@ def _read(store: BlockStore, pin: Cid) -> tuple[str, Cid]:
 
 
 def discard(store: BlockStore, matches: Callable[[str], bool]) -> int:
-    """Remove the tags whose name matches, delete the blocks that only they kept, and return the bytes freed."""
+    """Remove the named pins whose name `matches`, delete the blocks that only they kept, and return the bytes freed."""
     names = {pin: read(store, pin)[0] for pin in store.pins()}
     pins = [pin for pin, name in names.items() if name and matches(name)]
     return store.discard(*pins) if pins else 0

@@ -1,4 +1,6 @@
-"""The formats of IPFS: CIDs, dag-cbor, dag-pb and UnixFS.
+"""The data formats of IPFS, independent of any store or network.
 
-They know neither the store nor the network, and import only `ipfs.errors`. Start reading at `cid`, then `unixfs`.
+`cid` names a block by its hash. `unixfs` splits files and directories into blocks, `dag` encodes structured documents
+as dag-cbor, and `large_nodes` spreads such a document over several blocks. `links` finds the children of a block in any
+of these formats. Start reading at `cid`, then `unixfs`.
 """

@@ -21,7 +21,7 @@ _BASE32_V1 = re.compile("b[a-z2-7]{58}")
 
 
 class Multicodec(IntEnum):
-    """Multicodec codes of the supported block formats."""
+    """The format of an IPFS block: raw file data, a dag-pb node of a file or directory, or a dag-cbor document."""
 
     RAW = 0x55
     DAG_PB = 0x70

@@ -5,7 +5,6 @@ has exactly one valid encoding, and the decoder refuses all others, so equal nod
 
 Other parties choose the bytes, so decoding reads each byte once and stops at the first fault. It is written in Python
 on purpose: a thread that runs Python lets the event loop take turns, which a long call into C does not.
-docs/explanation/storage.md compares the libraries.
 """
 
 import math
@@ -16,6 +15,7 @@ from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError
 from hydra_node.ipfs.ipld.cid import Cid
 
 Node: TypeAlias = Union[bool, int, float, str, bytes, Cid, "list[Node]", "dict[str, Node]", None]
+"""A value that dag-cbor can encode: what JSON can, and also bytes and links to other blocks."""
 
 MAX_VALUES = 1_000_000
 """The most values in a node. The largest submission's entry in a manifest has fewer: two for each accepted item."""

@@ -26,11 +26,11 @@ _PART_BYTES = 256 * 1024  # a part may exceed this by its first element
 
 
 class LargeNode(NamedTuple):
-    """A document that has been read.
+    """A dag-cbor document that `read` has put together from its root block and the further blocks with its long lists.
 
     Attributes:
         value: The document as its writer passed it to `split`.
-        part_bytes: The size of its parts.
+        part_bytes: The total size of those further blocks.
         has_links: Whether `value` links to any block.
     """
 
@@ -40,7 +40,9 @@ class LargeNode(NamedTuple):
 
 
 def split(node: Mapping[str, dag.Node], put: Callable[[dag.Node], Cid], keep: Collection[str] = ()) -> dag.Node:
-    """Store the long lists of a map, and of the maps within it, as parts. Equal maps give equal results.
+    """Prepare a dag-cbor document that may exceed one block, by moving its long lists into further blocks (*parts*).
+
+    Lists in nested maps are moved too. Equal documents give equal results.
 
     Args:
         node: The document.
@@ -48,7 +50,7 @@ def split(node: Mapping[str, dag.Node], put: Callable[[dag.Node], Cid], keep: Co
         keep: The keys whose values must stay in the root.
 
     Returns:
-        The root, which the caller stores.
+        The root node, with links in place of the long lists. The caller stores it.
 
     Raises:
         TooLargeError: A reader would refuse the document for its size.
@@ -74,10 +76,12 @@ def _divide(elements: Sequence[dag.Node]) -> Iterator[list[dag.Node]]:
 
 
 def read(root: Cid, get_block: Callable[[Cid], bytes]) -> LargeNode:
-    """Read a document that another party may have written. No link is followed except those to its parts. Blocking.
+    """Read a dag-cbor document that `split` has spread over several blocks, and put its lists back together. Blocking.
+
+    The document may come from an untrusted party. No link is followed except those to the blocks with its lists.
 
     Args:
-        root: The CID of the block that `split` has returned.
+        root: The CID of the node that `split` has returned.
         get_block: Returns a verified block. Its errors propagate.
 
     Raises:

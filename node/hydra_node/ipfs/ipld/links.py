@@ -1,4 +1,4 @@
-"""Codec-independent link extraction and DAG traversal."""
+"""Finds the blocks that a block links to, whatever its format, and walks the graph that they form."""
 
 import re
 import threading
@@ -47,9 +47,10 @@ def probable_links(cid: Cid, data: bytes) -> set[bytes]:
 
 
 def walk_dag(root: Cid, links: Callable[[Cid], Sequence[Cid]]) -> Iterator[Cid]:
-    """Yield `root` and each descendant once, in depth-first preorder. `links` is not called for raw blocks.
+    """Yield the CIDs of `root` and of each descendant once, in depth-first preorder.
 
-    A block is yielded once per codec that it is linked with, since the codec determines its children.
+    `links` returns a block's children. It is called after that block has been yielded, and never for raw blocks. A
+    block is yielded once per codec that it is linked with, since the codec determines its children.
     """
     seen: set[tuple[Multicodec, bytes]] = set()
     pending = [root]

@@ -33,7 +33,7 @@ _MAX_LINK_BYTES = 64 * MAX_LINKS
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """A link to a child, with its name (directories only) and the cumulative size of its DAG in bytes."""
+    """A link in a dag-pb node: the child's CID, its name if it is in a directory, and its blocks' total size."""
 
     cid: Cid
     name: str
@@ -42,7 +42,7 @@ class Link:
 
 @dataclass(frozen=True, slots=True)
 class PbNode:
-    """A dag-pb node: ordered links and opaque data, which holds the UnixFS message."""
+    """A decoded dag-pb block, the container format of IPFS files and directories: its links, and its UnixFS message."""
 
     links: tuple[Link, ...]
     data: bytes | None
@@ -79,6 +79,7 @@ bound all that is not its data.
 
 
 def encode_dag_pb(links: Sequence[Link], data: bytes | None) -> bytes:
+    """Encode links and a serialized UnixFS message as a block in canonical dag-pb."""
     messages = [_PBLink(Hash=bytes(link.cid), Name=link.name.encode(), Tsize=link.total_size) for link in links]
     encoded: bytes = _PBNode(Links=messages).SerializeToString()
     if data is not None:
@@ -87,7 +88,7 @@ def encode_dag_pb(links: Sequence[Link], data: bytes | None) -> bytes:
 
 
 def decode_dag_pb(block: bytes) -> PbNode:
-    """Decode a node. Raises MalformedNodeError if it is invalid, or links to anything but raw or dag-pb."""
+    """Decode a dag-pb block. Raises MalformedNodeError if it is invalid, has too many links, or links to dag-cbor."""
     node = _PBNode()
     try:
         if len(block) - len(_Skimmed.FromString(block).first) > _MAX_LINK_BYTES:
@@ -126,7 +127,7 @@ Put = Callable[[Cid, bytes], object]
 
 
 class UnixfsKind(IntEnum):
-    """The `Type` field of the UnixFS message."""
+    """What a UnixFS node represents, such as a file or a directory. Hydra reads only RAW, FILE and DIRECTORY."""
 
     RAW = 0
     DIRECTORY = 1
@@ -138,7 +139,13 @@ class UnixfsKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class UnixfsEntry:
-    """A stored file or directory: `size` bytes of content, `total_size` bytes of blocks."""
+    """A file or directory that has been split into blocks.
+
+    Attributes:
+        cid: Its root block.
+        size: The bytes of a file's content, or 0 for a directory.
+        total_size: The bytes of all its blocks.
+    """
 
     cid: Cid
     size: int
@@ -147,7 +154,15 @@ class UnixfsEntry:
 
 @dataclass(frozen=True, slots=True)
 class FsNode:
-    """A decoded UnixFS node. `block_sizes[i]` is the number of content bytes under `links[i]`."""
+    """One decoded block of an IPFS file or directory.
+
+    Attributes:
+        kind: Whether it belongs to a file, or is a directory.
+        data: The file content that the block itself holds.
+        size: The bytes of file content in and under the block.
+        links: Its children.
+        block_sizes: The bytes of file content under each of the `links`.
+    """
 
     kind: UnixfsKind
     data: bytes
@@ -157,7 +172,10 @@ class FsNode:
 
 
 class FileWriter:
-    """A streaming DAG builder that passes blocks to `put`."""
+    """Splits a file into IPFS blocks as it is written, and passes each block with its CID to `put`.
+
+    Call `write` any number of times, and then `finish`. The file is never held in memory as a whole.
+    """
 
     def __init__(self, put: Put) -> None:
         self._put = put
@@ -176,7 +194,7 @@ class FileWriter:
                 self._pending.clear()
 
     def finish(self) -> UnixfsEntry:
-        """Flush buffered data and return the root."""
+        """Emit the file's remaining blocks, and return its root CID and its sizes."""
         if self._pending or self._levels == [[]]:
             self._leaf(bytes(self._pending))
             self._pending.clear()
@@ -211,7 +229,10 @@ class FileWriter:
 
 
 def import_stream(stream: BinaryIO, put: Put) -> UnixfsEntry:
-    """Import a file and return its directory entry. `put` receives children before parents."""
+    """Split the content of a binary stream into IPFS blocks, and return the file's root CID and its sizes.
+
+    `put` receives each block with its CID, children before parents.
+    """
     writer = FileWriter(put)
     while chunk := stream.read(CHUNK_BYTES):
         writer.write(chunk)
@@ -219,7 +240,10 @@ def import_stream(stream: BinaryIO, put: Put) -> UnixfsEntry:
 
 
 def put_directory(children: Mapping[str, UnixfsEntry], put: Put) -> UnixfsEntry:
-    """Store a directory of already stored children; raises TooLargeError beyond MAX_DIRECTORY_BYTES."""
+    """Build the block of a directory from its entries by name, pass it to `put`, and return its CID and size.
+
+    The entries must be stored already. Raises TooLargeError if their names and CIDs exceed MAX_DIRECTORY_BYTES.
+    """
     links = [Link(entry.cid, name, entry.total_size) for name, entry in children.items()]
     links.sort(key=lambda link: link.name.encode())
     estimate = sum(len(link.name.encode()) + len(bytes(link.cid)) for link in links)
@@ -238,7 +262,10 @@ def _put_node(put: Put, links: Sequence[Link], message: Any) -> UnixfsEntry:
 
 
 def require_unixfs(cid: Cid) -> Cid:
-    """Return `cid` if it can name a file or a directory, which link to nothing else. Raises MalformedNodeError."""
+    """Return `cid` if its format is that of a file or a directory. Raises MalformedNodeError for a dag-cbor document.
+
+    Pinning such a CID is safe in that it cannot bring along documents whose shape nobody has checked.
+    """
     if cid.codec is Multicodec.DAG_CBOR:
         raise MalformedNodeError(f"{cid} is a {cid.codec.name} node", expected="a UnixFS file or directory")
     return cid
@@ -285,10 +312,14 @@ class _PendingBlock:
 
 
 class FileWalk:
-    """A sans-IO reader of a file, which checks each block against the size that its parent declares.
+    """Reassembles an IPFS file from its blocks, which the caller fetches, and rejects a malformed or wasteful layout.
 
-    While `wanted` is not None, pass that block (verified) to `feed`, which returns the next, possibly empty, chunk.
-    Raises MalformedNodeError, or TooLargeError if the root declares more than `max_bytes` or the blocks are tiny.
+    While `wanted` is not None, pass that block, verified against its CID, to `feed`, which returns the next chunk of
+    the file. Each block is checked against the size that its parent declares.
+
+    Args:
+        cid: The file's root block.
+        max_bytes: The largest file to accept, or None for any.
     """
 
     def __init__(self, cid: Cid, max_bytes: int | None = None) -> None:
@@ -300,13 +331,20 @@ class FileWalk:
 
     @property
     def wanted(self) -> Cid | None:
+        """The CID of the block that `feed` needs next, or None once the whole file has been read."""
         return self._stack[-1].cid if self._stack else None
 
     def upcoming(self, count: int) -> list[Cid]:
-        """Return up to `count` CIDs to prefetch."""
+        """Return the CIDs of up to `count` blocks that the file needs next, so that the caller can fetch them ahead."""
         return [pending.cid for pending in self._stack[: -count - 1 : -1]]
 
     def feed(self, block: bytes) -> bytes:
+        """Take the block that `wanted` names, and return the file content in it, which is empty for an inner node.
+
+        Raises:
+            MalformedNodeError: The block is no part of a file, contradicts its parent, or is padded.
+            TooLargeError: The file exceeds `max_bytes`, or is split into tiny blocks.
+        """
         pending = self._stack.pop()
         node = read_node(pending.cid, block)
         if node.kind not in (UnixfsKind.FILE, UnixfsKind.RAW):
@@ -332,7 +370,10 @@ class FileWalk:
 
 
 def list_directory(cid: Cid, block: bytes) -> tuple[Link, ...]:
-    """Return a directory's entries. Raises MalformedNodeError for other nodes."""
+    """Return the entries of the IPFS directory whose block is `block`.
+
+    Raises MalformedNodeError if it is no directory.
+    """
     node = read_node(cid, block)
     if node.kind is UnixfsKind.SHARD:
         raise MalformedNodeError(f"{cid} is a sharded directory", expected="a basic directory (up to ~4,000 entries)")
@@ -344,14 +385,14 @@ def list_directory(cid: Cid, block: bytes) -> tuple[Link, ...]:
 
 
 def cid_of(data: bytes) -> Cid:
-    """Return the CID that `import_stream` would assign to `data`, without storing it."""
+    """Return the CID that `data` would have as an IPFS file, without storing anything."""
     writer = FileWriter(lambda _cid, _block: None)
     writer.write(data)
     return writer.finish().cid
 
 
 def scan(path: Path) -> list[Path]:
-    """List `path` and its descendants, parents first, including hidden files.
+    """List a local file or directory and everything under it, parents first, including hidden files.
 
     Raises StorageError for symlinks, devices, pipes and non-UTF-8 names.
     """
@@ -370,7 +411,10 @@ def scan(path: Path) -> list[Path]:
 
 
 def import_tree(path: Path, put: Put) -> UnixfsEntry:
-    """Import a file or directory tree. Errors from `scan` are raised before any block is stored."""
+    """Split a local file or directory tree into IPFS blocks, pass them to `put`, and return its root CID and sizes.
+
+    If the tree holds a symlink or another unsupported entry, StorageError is raised before any block is stored.
+    """
     inside: defaultdict[Path, dict[str, UnixfsEntry]] = defaultdict(dict)
     for each in reversed(scan(path)):
         if each.is_dir():

@@ -1,4 +1,6 @@
-"""Kubo's RPC API: a client, an embedded server, and the bridge to a real daemon.
+"""The RPC API of Kubo, the reference implementation of IPFS, through which blocking code adds and reads content.
 
-It builds on `blockstore` and `ipld`. Start reading at `client`.
+`client` speaks that API, and is where to start reading. It normally talks to `server`, which each Hydra node embeds.
+`bridge` copies content to and from a real Kubo daemon, and `sandbox_pipe` gives a sandboxed process a restricted
+client.
 """

@@ -45,7 +45,7 @@ warnings.filterwarnings("ignore", message="The 'strict' parameter is no longer n
 
 
 class DirectoryEntry(NamedTuple):
-    """An entry returned by `ls`. For files, `size` is the content size in bytes."""
+    """A file or subdirectory in an IPFS directory. For a file, `size` is the size of its content in bytes."""
 
     name: str
     cid: Cid
@@ -115,11 +115,11 @@ class IpfsClient:
     # Content
 
     def add(self, content: bytes | Path | Iterable[memoryview], *, pin: bool = True) -> Cid:
-        """Store content durably as UnixFS and return its root CID.
+        """Store a file or a directory durably in IPFS, and return its root CID.
 
         Args:
             content: Bytes, the path of a file or directory, or chunks of a file to stream one at a time.
-            pin: Pin the content recursively.
+            pin: Whether to protect the content from garbage collection.
         """
         leaves: dict[Cid, bytes] = {}
 
@@ -200,11 +200,14 @@ class IpfsClient:
         return self.put_block(Cid.of(Multicodec.DAG_CBOR, data), data, pin=pin)
 
     def put_large_node(self, node: Mapping[str, dag.Node], *, keep: Collection[str] = (), pin: bool = True) -> Cid:
-        """Store a map that may need several blocks, and return its root's CID. See `large_nodes.split`."""
+        """Store a dag-cbor map that may exceed one block, and return its root's CID. `large_nodes.read` reads it.
+
+        Long lists are moved to further blocks, except those under the keys in `keep`.
+        """
         return self.put_node(large_nodes.split(node, partial(self.put_node, pin=False), keep), pin=pin)
 
     def get_node(self, cid: Cid, *, timeout: float | None = None) -> dag.Node:
-        """Return a verified, decoded dag-cbor node. Raises CorruptBlockError or MalformedNodeError."""
+        """Fetch the dag-cbor document `cid`, and return it decoded. Raises CorruptBlockError or MalformedNodeError."""
         return decode_node(cid, self.block(cid, timeout=timeout))[0]
 
     def put_block(self, cid: Cid, data: bytes, *, pin: bool = False) -> Cid:
@@ -227,8 +230,12 @@ class IpfsClient:
             raise StorageError(f"the storage node at {self.api} stored other blocks than it was sent")
 
     def block(self, cid: Cid, *, timeout: float | None = None) -> bytes:
-        """Return a verified block. Raises CorruptBlockError."""
+        """Return the bytes of one block, which the node fetches if necessary.
+
+        Raises CorruptBlockError if they are false.
+        """
         if self._store is not None:
+            # The store verifies the block, so this shortcut is as safe as a request.
             with suppress(StorageError, OSError):  # the node then fetches the block, or reports the failure
                 return self._store.get(cid)
         deadline = time.monotonic() + self._seconds(timeout)
@@ -248,10 +255,10 @@ class IpfsClient:
     # Pins
 
     def pin(self, cid: Cid, *, max_bytes: int = 0, timeout: float | None = None) -> None:
-        """Pin content recursively, fetching any missing blocks.
+        """Download whatever is missing of `cid` and its descendants, and protect them from garbage collection.
 
         The embedded node raises TooLargeError if the distinct blocks exceed `max_bytes`, or are too many for their
-        size, however many of them it had before.
+        size, however many of them it had before. With `max_bytes` 0, there is no limit.
         """
         timer = _StallTimer(cid, self._seconds(timeout))
         options = self._options(timeout, {"progress": "true", "max-bytes": str(max_bytes)}, streamed=True)
@@ -280,7 +287,7 @@ class IpfsClient:
             kubo.pin.rm(str(cid), **self._options())
 
     def version(self) -> str:
-        """Return the node's version. Also useful as a health check."""
+        """Return the version of the IPFS node that this client talks to. It also serves as a health check."""
         with self._connection("version") as kubo:
             return str(kubo.version(**self._options())["Version"])
 
@@ -324,7 +331,10 @@ class IpfsClient:
 
 
 def check_api_address(api: str) -> str:
-    """Return an RPC address as a multiaddr, without connecting. Raises StorageUnavailableError if it is malformed."""
+    """Check the form of a Kubo RPC address, given as a URL or a multiaddr, and return it as a multiaddr.
+
+    It does not connect. Raises StorageUnavailableError if the address is malformed.
+    """
     with _translate_errors("parse", api):
         try:
             address = _multiaddr(api)

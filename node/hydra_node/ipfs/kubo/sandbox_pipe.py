@@ -33,14 +33,14 @@ class _Pin(msgspec.Struct, tag=True):
 
 
 class BlockService:
-    """Serves blocks from the parent process to the sandboxes of one job.
+    """Answers the requests for IPFS blocks that the sandboxed processes of one job send to their parent process.
 
     A child may read only what `allow` has named, and what that links to. The store asks peers for any block that it
     lacks, so a child that could choose a CID could send them a message in it, such as a piece of a private file.
 
     Args:
         ipfs: The parent's client.
-        tag: The prefix of the tags under which children may keep files. Without one, they may only read.
+        tag: The prefix of the named pins under which children may keep files. Without one, they may only read.
         max_bytes: Once children have read distinct blocks of more than so many bytes, reading raises TooLargeError.
     """
 
@@ -53,13 +53,17 @@ class BlockService:
         self._written: set[Cid] = set()
 
     def allow(self, *roots: str) -> None:
-        """Let children read the files, folders or datasets with these CIDs."""
+        """Let the sandboxed processes read the files, folders or datasets with these CIDs."""
         for root in roots:
             with contextlib.suppress(InvalidCidError):  # the child finds that out, and says what it means for the job
                 self._readable.add(Cid.parse(root))
 
     def serve(self, query: bytes) -> bytes:
-        """Answer a `PipedClient`. Blocking. Raises StorageError, or msgspec.DecodeError for a malformed query."""
+        """Check and carry out a sandboxed process's encoded request to read, write or pin blocks, and answer it.
+
+        Blocking. Raises StorageError if the request is not allowed or fails, and msgspec.DecodeError if it is
+        malformed.
+        """
         request = msgspec.msgpack.decode(query, type=_Get | _Put | _Pin)
         if isinstance(request, _Get):
             return self._get(Cid.from_bytes(request.cid))
@@ -112,12 +116,18 @@ class PipedClient(IpfsClient):
         super().__init__("the sandbox's pipe")
 
     def block(self, cid: Cid, *, timeout: float | None = None) -> bytes:
+        """Return a block, which the parent process fetches and verifies if this sandbox may read it."""
         return _ask(_Get(bytes(cid)))  # which the parent has verified
 
     def put_blocks(self, codec: Multicodec, blocks: dict[Cid, bytes]) -> None:
+        """Have the parent process store blocks, which may link only to blocks that this sandbox has written."""
         _ask(_Put(codec, list(blocks.values())))
 
     def pin(self, cid: Cid, *, max_bytes: int = 0, timeout: float | None = None) -> None:
+        """Have the parent process pin `cid`, which must be one of the job's named pins.
+
+        The other arguments are ignored.
+        """
         _ask(_Pin(bytes(cid)))
 
 

@@ -34,9 +34,10 @@ _log = logging.getLogger(__name__)
 
 
 class KuboRpcServer:
-    """Serves a block store to this machine's threads and processes, for the duration of an `async with` block.
+    """Serves a block store over Kubo's HTTP API on loopback, so that `IpfsClient` can use it from any process.
 
-    `fetch` and `fetch_leaves` retrieve missing blocks, as in `FetchingReader`. Without them, the server is offline.
+    It runs for the duration of an `async with` block. `fetch` and `fetch_leaves` retrieve missing blocks, as in
+    `FetchingReader`. Without them, the server is offline.
     """
 
     def __init__(self, store: BlockStore, fetch: Fetch | None = None, fetch_leaves: FetchLeaves | None = None) -> None:

@@ -47,6 +47,7 @@ class Contact(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def address(self) -> Address:
+        """The node's IP address and UDP port."""
         return self.host, self.port
 
     def distance(self, target: bytes) -> int:

@@ -85,6 +85,7 @@ def make_record(identity: Identity, key: str, value: bytes, *, sequence: int, ex
 
 
 def encode(record: Record) -> bytes:
+    """Serialize a DHT record as msgpack, in which form it travels in requests and responses."""
     return msgspec.msgpack.encode(record)
 
 
