@@ -134,7 +134,7 @@ def trap(world: World) -> Deployment:
 @pytest.fixture
 def config(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Config:
     """A home that holds nothing but Ann's wallet. Its volunteer stakes, but starts no trainer."""
-    monkeypatch.setattr(onboarding, "_launch", lambda *_: 0)
+    monkeypatch.setattr(onboarding, "_start_daemon", lambda *_: 0)
     shutil.copytree(world.folder / "ann" / "keystore", tmp_path / "keystore")
     return Config(home=tmp_path)
 

@@ -111,7 +111,7 @@ class EnrolledDaemon:
         options = TrainerOptions(node.folder / "training", stake=0, min_pay=enrollment.min_pay_wei, follow=True)
         limits = LimitSource(self.home, defaults=Limits.for_volunteer())
         client = session.connect(signing=True, daemon=True)
-        trainer = running.enter_context(training.launch(session, client, options, limits))
+        trainer = running.enter_context(training.start_confirmed(session, client, options, limits))
         # This stands by while the trainer runs the node, and continues the duties if the trainer fails.
         running.enter_context(session.start(partial(node.serve, client, relays=False)))
         return trainer

@@ -75,7 +75,7 @@ def start_training(
             background.stop(volunteer_folder(home))
             background.stop(WalletNode(session).folder, lambda each: each.rank is Rank.SERVICE)
             enrollment.save(home)
-            pid = _launch(session, password)
+            pid = _start_daemon(session, password)
 
     text = "this computer now takes jobs in the background; see: hydra-node volunteer status"
     if paused := pause.current(home):
@@ -286,7 +286,7 @@ def _require_same_duties(node: WalletNode, serves: dict[str, str]) -> None:
         )
 
 
-def _launch(session: Session, password: Password | None) -> int:
+def _start_daemon(session: Session, password: Password | None) -> int:
     """Start the enrolled daemon, and return its process ID once its trainer has reported. Raises ProcessFailedError."""
     home = session.config.home
     child = background.spawn(session, Mode.ENROLLED, password)

@@ -70,10 +70,12 @@ def start(
     least_pay = positive_amount(min_pay, client.currency) if min_pay != "" else None
     wei = confirm_stake(session, client, Role.TRAINER, stake)
     _warn_if_unfunded(session, client, wei)
-    return launch(session, client, replace(options, stake=wei, min_pay=least_pay), limits)
+    return start_confirmed(session, client, replace(options, stake=wei, min_pay=least_pay), limits)
 
 
-def launch(session: Session, client: ChainClient, options: TrainerOptions, limits: LimitSource) -> Operation[None]:
+def start_confirmed(
+    session: Session, client: ChainClient, options: TrainerOptions, limits: LimitSource
+) -> Operation[None]:
     """Start a trainer in a thread of this process, which takes the wallet's peer over from any background daemon.
 
     This asks the user nothing, so the stake in `options` must have been agreed to.

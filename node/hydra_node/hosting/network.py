@@ -208,7 +208,7 @@ class HostedNetwork:
                 self._translate_page(words)
             if not folder.exists():
                 Identity.load_or_create(folder.key_file)
-            state = self._launch()
+            state = self._start_process()
             if wanted.at_boot:
                 self._start_at_boot()
             else:
@@ -392,7 +392,7 @@ class HostedNetwork:
                 write_backup(self._folder, path)
             finally:
                 if was_running:
-                    self._launch()
+                    self._start_process()
 
     # The people on the page
 
@@ -494,7 +494,7 @@ class HostedNetwork:
             remedy = "to host a network beside the one that it uses, set HYDRA_HOME to another folder"
             raise HydraError(error.what, remedy=remedy) from None
 
-    def _launch(self) -> HostState:
+    def _start_process(self) -> HostState:
         """Start the process unless it runs, and return once members can join and open jobs."""
         folder = self._folder
         self._session.report(Busy("starting the network"))
