@@ -8,16 +8,16 @@ class CollectiveError(HydraError):
 
 
 class MalformedMessageError(CollectiveError):
-    """A peer sent bytes that do not decode to a protocol message."""
+    """A peer sent bytes that do not decode to a valid message or vector of the all-reduce."""
 
 
 class InvalidRecordError(CollectiveError):
-    """A record is malformed or does not extend the log."""
+    """A record of the swarm's replicated log is malformed, or does not follow the log's last record."""
 
 
 class InvalidCommitProofError(CollectiveError):
-    """A commit proof does not prove that a majority of the view voted for the record."""
+    """The signed votes that come with a log record do not prove that a majority of the members voted for it."""
 
 
 class EjectedError(CollectiveError):
-    """This peer is banned from the job and was removed from the swarm."""
+    """This peer stopped taking part in the all-reduce, because the caller's `eject` function says that it is banned."""

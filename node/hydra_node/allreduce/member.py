@@ -1,11 +1,11 @@
-"""A swarm member as a sans-IO state machine: events and time in, actions out.
+"""One peer's side of the all-reduce, as a state machine without I/O: events and the time go in, and actions come out.
 
     member = Member(Context(me, incarnation, swarm, keys, options, policy))
     actions = member.handle(event, now)        # also call with Tick() at member.wake_at
 
-It routes each event to one of its parts. `Formation` finds or founds a swarm, `Replica` votes on entries and applies
-them, `CatchUp` fetches what the replica has missed, and `Heartbeats` repairs losses. The driver runs workload
-actions in order and responds to every action other than `Send` with an event.
+`Member` routes each event to one of its parts. `Formation` finds or founds a swarm, `Replica` votes on log entries and
+applies them, `CatchUp` fetches what the replica has missed, and `Heartbeats` repairs lost messages. The caller runs the
+workload's actions in order, and responds to every action other than `Send` with an event.
 """
 
 import logging
@@ -28,9 +28,12 @@ log = logging.getLogger(__name__)
 
 
 class Member:
-    """The protocol state of one peer. `ignored` holds the peers whose messages could not be processed.
+    """The state machine of one peer in the all-reduce. It reads no clock and opens no socket; see `handle`.
 
-    Tests replace the classes of its parts.
+    Attributes:
+        ignored: The peers that sent a message which could not be processed. All their further messages are dropped.
+        wake_at: The time at which the caller must pass a `Tick` event to `handle`.
+        replica_class: Like `slot_class` and `proposer_class`, the class of a part. Tests substitute faulty ones.
     """
 
     replica_class: type[Replica] = Replica
@@ -50,42 +53,50 @@ class Member:
 
     @property
     def log(self) -> Log | None:
-        """The log, or None until a swarm is formed or found."""
+        """This peer's copy of the swarm's replicated log, or None until it has founded or found a swarm."""
         return self.replica.log
 
     @property
     def slot(self) -> Slot | None:
-        """The current slot, or None if this member is not a voter."""
+        """The state of the vote on the next log entry, or None if this peer has no vote."""
         return self.replica.slot
 
     @property
     def role(self) -> MemberRole:
+        """Where this peer stands in the swarm: for example catching up, taking part, or waiting for a majority."""
         return self.replica.role
 
     @property
     def missing(self) -> tuple[str, ...]:
-        """Members of the view that are down. Only they can restore its quorum, using their original keys."""
+        """The IDs of the current members that seem to be down. Only their return can restore a lost majority."""
         if self.log is None:
             return ()
+        # A peer without a vote runs no failure detector, so it goes by the heartbeats that it has overheard.
         if self.slot is None and self.context.policy.allows_takeover:
             return self.formation.recovery.absent(self.log, self.replica.detector.now)
         return tuple(peer for peer in self.log.view.members if peer in self.context.down)
 
     @property
     def is_settled(self) -> bool:
-        """Whether this member need not look for peers. If anyone may found a swarm, the leader looks for rivals."""
+        """Whether this peer is a working member that need not search the network for other peers.
+
+        The leader of a swarm that anybody may found keeps searching, in order to discover rival swarms.
+        """
         leads = self.log is not None and self.log.view.leader == self.context.me
         seeks_rivals = leads and self.context.policy.lets_anyone_found
         return self.role is MemberRole.MEMBER and not seeks_rivals
 
     @property
     def done(self) -> bool:
-        """Whether the last step is committed and applied."""
+        """Whether the last training step has been committed and applied on this peer."""
         return self.log is not None and self.context.finished(self.log) and self.context.synced
 
     @property
     def is_needed(self) -> bool:
-        """Whether a peer that is behind may depend on this member, which should then stay although it is done."""
+        """Whether another peer's log is still behind this one's.
+
+        A member that is `done` should then stay to serve it.
+        """
         peers = set(self.replica.donor.followers)
         if self.replica.is_member:
             peers |= set(self.replica.peers) - self.context.down
@@ -94,7 +105,12 @@ class Member:
     # event loop
 
     def handle(self, event: Event, now: float) -> list[Action]:
-        """Process one event and return the resulting actions."""
+        """Process one event, check the timers, and return the actions that the caller must carry out.
+
+        Args:
+            event: A received message, a response of the workload, or a `Tick`.
+            now: The current time in seconds, from a monotonic clock.
+        """
         self.replica.detector.advance_clock(now)
         self.context.actions = []
         if isinstance(event, ev.Received):
@@ -123,6 +139,7 @@ class Member:
     def _drain(self, now: float) -> None:
         """Deliver loopback messages and drive the replica until nothing changes."""
         while True:
+            # A message to oneself is queued and not handled at once, so that no handler runs inside another.
             while self.context.loopback:
                 self._receive(self.context.me, self.context.loopback.pop(0), now)
             if not self.replica.drive(now) and not self.context.loopback:

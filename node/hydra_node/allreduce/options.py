@@ -1,4 +1,4 @@
-"""Configuration of the all-reduce."""
+"""The settings of a swarm's all-reduce: its size limits, timeouts, gradient clipping and wire format."""
 
 from dataclasses import dataclass
 from typing import Literal
@@ -6,30 +6,35 @@ from typing import Literal
 CodecName = Literal["fp32", "int8", "int4"]
 
 MAX_FIRST_VIEW = 64
-"""Members that form a swarm; the others join it. A DHT key holds no more, and bootstrap traffic is quadratic."""
+"""The most members with which a swarm can be founded. Further peers join it afterwards.
+
+A DHT key holds no more announcements, and the traffic for founding grows with the square of the members.
+"""
 CLIP_SLACK = 1.5
-"""The default factor by which a contribution's norm may exceed the expected norm."""
+"""The default factor by which the norm of one member's gradient may exceed the expected norm before it is clipped."""
 HOME_LINK_SPEED = 625_000
-"""Bytes per second of a slow uplink at home."""
+"""The upload speed that timeouts assume for a slow home connection, in bytes per second (5 Mbit/s)."""
 
 
 @dataclass(frozen=True, slots=True)
 class CollectiveOptions:
-    """Membership limits, timeouts and wire format of a swarm.
+    """The membership limits, timeouts and wire format of a swarm's all-reduce. Times are in seconds.
 
     Attributes:
-        min_members: Number of peers required to form the first view.
-        straggler_factor: A member is excluded from a step once it takes this many times as long as the faster half.
-        min_timeout: Minimum seconds to wait for stragglers after the faster half has contributed.
-        failure_timeout: Maximum seconds without a message before a peer is considered down.
-        heartbeat_interval: Seconds between heartbeats.
-        clip_slack: The factor by which a contribution's norm may exceed the others'; 0 disables clipping.
-        max_norm: The norm to which the workload clips a result, or 0. It bounds contributions too few to compare.
-        history_bytes: Bytes of committed results retained for lagging members.
-        max_members: Maximum size of a view.
+        min_members: The number of peers that must be present to found a swarm of trusted peers.
+        straggler_factor: A member is left out of a step once it takes this many times as long as the faster half.
+        min_timeout: The shortest wait for stragglers after the faster half has contributed.
+        failure_timeout: The longest silence after which a peer is considered down, unless `grace` extends it.
+        heartbeat_interval: The time between two heartbeats.
+        clip_slack: The factor by which a gradient's norm may exceed the others' norms; 0 disables clipping.
+        max_norm: The norm to which the optimizer clips the averaged gradient, or 0 if it does not. This also bounds the
+            members' gradients when there are too few to compare with each other.
+        history_bytes: The bytes of committed results that are retained for members that lag behind.
+        max_members: The most members that a swarm may have at once.
         encrypted: If False on all members, large payloads are sent in plaintext. Disable only on a trusted network.
-        codec: Wire format, identical on all members. `int8` and `int4` are lossy and send 1/4 and 1/8 of the bytes.
-        grace: Seconds that the slowest acceptable member needs to compute and send one vector. No timeout for a vector
+        codec: The wire format of vectors, identical on all members. `int8` and `int4` are lossy, and send 1/4 and 1/8
+            of the bytes.
+        grace: The time that the slowest acceptable member needs to compute and send one vector. No timeout for a vector
             is shorter, and a connected member may be silent this long, up to twice `failure_timeout`.
     """
 
@@ -47,5 +52,5 @@ class CollectiveOptions:
     grace: float = 0.0
 
     def straggler_timeout(self, elapsed: float) -> float:
-        """Return the seconds to wait for stragglers after a phase that took `elapsed` seconds."""
+        """Return how many seconds to wait for slow members, given that the faster half needed `elapsed` seconds."""
         return max(self.min_timeout, self.grace, (self.straggler_factor - 1) * elapsed)

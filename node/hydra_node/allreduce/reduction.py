@@ -1,9 +1,9 @@
 """What one member holds during one attempt to average the swarm's gradients.
 
 So that nobody has to download every gradient, the leader's *plan* cuts the vector into *shards* and gives each an
-*owner*. An owner receives its shard of every contribution (reduce-scatter) and *reports* to the leader what it holds.
-The leader proposes a *record* of the contributions that count. Each owner sums those, and sends this *part* of the
-result to all members (all-gather). This module sends nothing; `consensus.slot` does.
+*owner*. An owner receives its shard of every member's gradient, or *contribution* (reduce-scatter), and *reports* to
+the leader what it holds. The leader proposes a *record* of the contributions that count. Each owner sums those, and
+sends this *part* of the result to all members (all-gather). This module sends nothing; `consensus.slot` does.
 """
 
 import dataclasses
@@ -33,7 +33,14 @@ from hydra_node.allreduce.tensor.vectors import Vector
 
 
 class ReduceSpec(NamedTuple):
-    """Inputs of a reduction: ordered contributors, their digests and weights, and the vector size."""
+    """An exact description of a weighted sum of gradients: whose vectors, in which order, with which weights.
+
+    Attributes:
+        contributors: The IDs of the peers whose vectors are summed, in the order of summation.
+        digests: The digest of each vector.
+        weights: The factor of each vector.
+        size: The number of elements in each vector.
+    """
 
     contributors: tuple[str, ...]
     digests: tuple[bytes, ...]
@@ -42,24 +49,31 @@ class ReduceSpec(NamedTuple):
 
     @classmethod
     def of(cls, record: StepRecord) -> "ReduceSpec":
+        """Return the sum that a step's record asks for."""
         return cls(record.contributors, record.contribution_digests, record.weights, record.size)
 
     @property
     def id(self) -> bytes:
-        """A hash that identifies this spec on every machine."""
+        """A hash of all fields, which identifies this sum on every machine."""
         return blake3(msgspec.msgpack.encode((self.contributors, self.digests, self.weights, self.size))).digest()
 
 
 def sum_message(swarm: bytes, step: int, spec_id: bytes, start: int, digests: Sequence[bytes]) -> bytes:
-    """Return what an owner signs: that these inputs sum to the chunks with `digests`, at offset `start`.
+    """Return the bytes that a member signs to vouch for the slice of a step's averaged gradient that it has summed.
 
-    The statement is true or false by itself, whatever record it later appears in.
+    The message says that the inputs `spec_id` (see `ReduceSpec.id`) sum to the chunks with `digests`, from the element
+    `start` on. That is true or false by itself, whatever record it later appears in.
     """
     return msgspec.msgpack.encode(("hydra-sum/1", swarm, step, spec_id, start, digests))
 
 
 def sum_messages(record: StepRecord, digests: Sequence[bytes]) -> dict[str, bytes]:
-    """Return what each owner of a non-empty shard must sign, given the chunk `digests` of the whole result."""
+    """Return the bytes that each member must have signed for the slice of a step's result that it summed, by peer ID.
+
+    Args:
+        record: The step's record, which says who summed which slice.
+        digests: The chunk digests of the whole result.
+    """
     spec_id = ReduceSpec.of(record).id
     chunk = vectors.chunk_length(record.size)
     return {
@@ -71,14 +85,22 @@ def sum_messages(record: StepRecord, digests: Sequence[bytes]) -> dict[str, byte
 def find_unsigned_owners(
     record: StepRecord, digests: Sequence[bytes], verify: Callable[[str, bytes, bytes], bool]
 ) -> list[str]:
-    """Return the owners that did not sign their shard of a result. No honest member votes unless there are none."""
+    """Return the members that summed a slice of a step's result, but whose signature of it is missing or invalid.
+
+    An honest member votes for a step only if there are none.
+
+    Args:
+        record: The step's record, which holds the signatures.
+        digests: The chunk digests of the whole result.
+        verify: Checks a signature, given the peer ID, the message and the signature.
+    """
     signatures = dict(zip(record.shards, record.sum_signatures, strict=False))
     messages = sum_messages(record, digests)
     return [owner for owner, message in messages.items() if not verify(owner, message, signatures.get(owner, b""))]
 
 
 class SignedSum(NamedTuple):
-    """An owner's reduced shard."""
+    """A slice of the averaged gradient (`total`), the ID of its inputs, and the summing peer's signature."""
 
     spec_id: bytes
     total: VectorSlice
@@ -86,7 +108,11 @@ class SignedSum(NamedTuple):
 
 
 class Reduction:
-    """Collects the shards, reports and parts of one attempt. A retry starts with a new instance."""
+    """The gradient data that one member collects during one attempt at a step. A retry starts with a new instance.
+
+    Every member collects the summed parts of the result. The owner of a shard (a slice of the vector) also collects
+    that slice of each member's gradient, and the leader collects the owners' reports of what has arrived.
+    """
 
     def __init__(self, plan: StepPlan, context: Context, view: MembershipView, now: float) -> None:
         self.plan = plan
@@ -114,13 +140,16 @@ class Reduction:
             self.gather(peer)
 
     def shard(self, owner: str, size: int) -> Range:
-        """Return the range that `owner` reduces in a vector of `size` elements."""
+        """Return the `(start, stop)` range that `owner` sums in a vector of `size` elements; empty if it sums none."""
         return vectors.shards(size, self.plan.owners, self.plan.shares).get(owner, (0, 0))
 
     # shard owner
 
     def gather(self, peer: str) -> None:
-        """Collect this member's shard of `peer`'s contribution, including chunks received in earlier attempts."""
+        """Take the slice of `peer`'s gradient that this member must sum from the receive buffer, if it is complete.
+
+        The buffer also holds the chunks that arrived during earlier attempts at the step.
+        """
         if self._context.me not in self.plan.owners or peer not in self.plan.participants:
             return
         ranges = self.plan.ranges.get(peer, ())
@@ -133,11 +162,15 @@ class Reduction:
             self.shards[peer] = shard
 
     def accept_relayed(self, message: Shard) -> bool:
-        """Replace this owner's shard of a contribution by a valid one from the leader; return whether it was."""
+        """Store a slice of another member's gradient that the leader has relayed, and return whether it was accepted.
+
+        A valid slice replaces what the contributor itself had sent, but only until the leader has proposed the step.
+        """
         context = self._context
         peer = message.commitment.peer
         if self.record is not None or context.me not in self.plan.owners or peer not in self.plan.participants:
             return False
+        # A fresh buffer checks the relayed shard. In the shared one, the contributor's earlier fault would still stand.
         buffer = ContributionBuffer(context.swarm, context.keys)
         buffer.put(message.commitment, message.start, message.payload)
         held = buffer.find(self.plan.step, peer, self._view.incarnation(peer), self.plan.ranges.get(peer, ()))
@@ -148,7 +181,11 @@ class Reduction:
         return True
 
     def extract_shard(self, held: BufferedContribution, owner: str) -> tuple[ShardReceipt, tuple[Vector, ...]] | None:
-        """Return the receipt and the chunks of an owner's shard of a contribution, or None if it is incomplete."""
+        """Cut the slice that `owner` must sum out of a received gradient.
+
+        Returns:
+            A receipt that describes the slice or its fault, and the slice's chunks. None if a chunk has not arrived.
+        """
         if held.fault:
             return ShardReceipt.of(held.commitment, 0.0, held.fault), ()
         chunks = held.part(*self.shard(owner, held.commitment.size))
@@ -161,9 +198,9 @@ class Reduction:
         return ShardReceipt.of(held.commitment, squared_norm, ""), values
 
     def predict_spec(self) -> ReduceSpec | None:
-        """Predict the spec if nobody is late or rejected, so that summing can start before the proposal.
+        """Guess which sum the leader will propose, so that summing can start before the proposal arrives.
 
-        Return None if the prediction is known to fail.
+        The guess is that no member is late or rejected. Return None while a gradient is missing or known to be faulty.
         """
         senders = self.plan.participants
         if len(self.shards) < len(senders):
@@ -181,7 +218,10 @@ class Reduction:
         return ReduceSpec(senders, tuple(received.digest for received in held), weights, *sizes)
 
     def begin_sum(self, spec: ReduceSpec) -> Sum | None:
-        """Mark this owner's sum as begun and return the work, unless its shard is empty or an input is missing."""
+        """Return the action that sums this member's slice of the gradients in `spec`, and note that the sum has begun.
+
+        Return None if this member has no slice to sum, or lacks one of the inputs.
+        """
         start, stop = self.shard(self._context.me, spec.size)
         if start == stop:
             return None
@@ -198,20 +238,24 @@ class Reduction:
     # all members
 
     def matches(self, record: StepRecord) -> bool:
-        """Return whether a proposal has this attempt's shards."""
+        """Return whether a proposed record divides the vector among the same owners as this attempt's plan does."""
         return (record.owners, record.shares) == (self.plan.owners, self.plan.shares)
 
     def adopt(self, record: StepRecord, now: float) -> None:
-        """Adopt the leader's proposal and discard sums computed under any other spec."""
+        """Take the record that the leader has proposed, and discard the sums that were computed from other inputs."""
         self.record = record
         self.deadlines.note_proposal(now)
         self.spec_id = ReduceSpec.of(record).id
         self.parts = {owner: part for owner, part in self.parts.items() if self._fits_proposal(owner, part)}
+        # This owner may have begun to sum on a guess that the proposal contradicts. It must then sum again.
         if self.own_sum_id != self.spec_id:
             self.own_sum_id = None
 
     def add_part(self, owner: str, part: SignedSum) -> bool:
-        """Store an owner's sum; return False if it is a duplicate or conflicts with the proposal."""
+        """Store the slice of the result that `owner` has summed. Return False for a duplicate or one that is refused.
+
+        A slice is refused if it has other inputs, or a larger norm, than the leader's proposal allows.
+        """
         held = self.parts.get(owner)
         is_redundant = held is not None and held.spec_id in {part.spec_id, self.spec_id}
         if is_redundant or not self._fits_proposal(owner, part):
@@ -229,22 +273,26 @@ class Reduction:
         return part.spec_id == self.spec_id and part.total.norm <= limits.get(owner, math.inf)
 
     def receive_part(self, part: ResultPart) -> None:
-        """Store a part if its owner has signed it, whichever member has relayed it."""
+        """Store a received slice of the result if the member that summed it has signed it. Anybody may relay one."""
         start, _ = self.shard(part.owner, part.size)
         message = sum_message(self._context.swarm, self.plan.step, part.spec_id, start, part.payload.digests)
         if self._context.keys.verify(part.owner, message, part.signature):
             self.add_part(part.owner, SignedSum(part.spec_id, part.payload, part.signature))
 
     def missing_parts(self) -> tuple[str, ...]:
-        """Return the owners whose reduced shards have not arrived."""
+        """Return the members whose summed slices of the result have not arrived; none before the proposal."""
         if self.record is None:
             return ()
         return tuple(owner for owner in self.record.shards if owner not in self.parts)
 
     def assemble_or_discard_parts(self) -> tuple[StepRecord, Vector] | None:
-        """Join the parts, and return the completed record and the result. Return None while a part is missing.
+        """Concatenate the summed slices into the averaged gradient, once all have arrived.
 
-        A part that does not fit the record is discarded, so that it counts as missing and is requested again.
+        A slice that does not fit the record is discarded, so that it counts as missing and is requested again.
+
+        Returns:
+            The proposed record, completed with the result's digest and the owners' signatures, and the result. None
+            while a slice is missing.
         """
         record = self.record
         if record is None or self.missing_parts():
@@ -278,7 +326,10 @@ class Reduction:
     # leader
 
     def record_report(self, sender: str, report: Report, now: float) -> None:
-        """Store a report. It cannot take back a receipt of a `confirmed` contribution."""
+        """On the leader, store a member's latest report of the gradient slices that it has received.
+
+        A new report cannot take back the receipt of a contribution that the leader has already `confirmed`.
+        """
         if sender in self.reports:
             kept = [each for each in self.reports[sender].received if each.peer in self.confirmed]
             new = [each for each in report.received if each.peer not in self.confirmed]
@@ -287,13 +338,16 @@ class Reduction:
         self.deadlines.note_report(sender, now)
 
     def observe_owners(self, now: float) -> None:
-        """Measure the owners that delayed this attempt, so that one that overstates its speed loses its share."""
+        """Lower the estimated link speed of the members that were late with their slices of this step's result.
+
+        A member that overstates its speed then gets a smaller slice to sum in the next steps.
+        """
         if self.record is not None:
             self.deadlines.note_parts(self.parts, self.missing_parts(), now)
             self.deadlines.downgrade_late_owners(self.record, now)
 
     def is_signed(self, receipt: ShardReceipt) -> bool:
-        """Return whether the contributor has signed what an owner's receipt says about its contribution."""
+        """Return whether a gradient's author has signed what another member's receipt says about that gradient."""
         peer = receipt.peer
         context = self._context
         message = commitment_message(
@@ -312,8 +366,9 @@ class Reduction:
 
 
 class Deadlines:
-    """How long an attempt at a step waits for slow members.
+    """The times at which one attempt at a training step stops waiting for slow members.
 
+    An *owner* is a member that sums one slice (*shard*) of the gradients, and sends that *part* of the result to all.
     No fixed timeout suits both a data center and home links, so in each phase the faster half sets the pace:
 
         started               the plan arrives; members compute, and send their shards
@@ -342,7 +397,7 @@ class Deadlines:
         self._parts_half_at: float | None = None
 
     def note_shards(self, held: Collection[str], missing: Collection[str], now: float) -> None:
-        """Note whose shards this owner holds, and whose it still expects."""
+        """Note from which peers this member has received gradient slices (`held`), and from which it has not."""
         others = len(self._context.others(held))  # the local contribution says nothing about network latency
         has_half = others > 0 and 2 * others >= len(self._plan.participants) - 1
         if self._shards_half_at is None and has_half:
@@ -351,16 +406,21 @@ class Deadlines:
             self._workers_done_at = min(self._workers_done_at, now)
 
     def note_report(self, sender: str, now: float) -> None:
+        """Note that the leader has received `sender`'s report of the gradient slices that it holds."""
         if sender in self._plan.owners:
             self._reported_at.setdefault(sender, now)
         if self._reports_half_at is None and 2 * len(self._reported_at) >= len(self._plan.owners):
             self._reports_half_at = now
 
     def note_proposal(self, now: float) -> None:
+        """Note that the leader's proposed record for the step has arrived."""
         self._proposed_at = now
 
     def note_parts(self, held: Collection[str], missing: Collection[str], now: float) -> None:
-        """Note whose parts are here. The pace counts from the proposal at the earliest, since owners may need it."""
+        """Note from which peers the summed slices of the result have arrived (`held`), and from which they have not.
+
+        The time of the faster half counts from the proposal at the earliest, since a member may need that to sum.
+        """
         self._part_at = {owner: self._part_at.get(owner, now) for owner in held}
         times = sorted(self._part_at.values())
         middle = (len(held) + len(missing) - 1) // 2
@@ -368,14 +428,17 @@ class Deadlines:
 
     @property
     def shards_deadline(self) -> float:
-        """The time at which an owner stops waiting for contributions."""
+        """The time at which a member that sums a slice stops waiting for further gradients, and reports what it has."""
         # Members without samples have no pay to lose, and the slowest links are among them.
         idle_deadline = self._workers_done_at + self._options.min_timeout
         return min(self._straggler_deadline(self._shards_half_at), idle_deadline)
 
     @property
     def reports_deadline(self) -> float:
-        """The time at which the leader stops waiting for owners, who may be waiting for stragglers themselves."""
+        """The time at which the leader stops waiting for the reports of the members that sum slices.
+
+        It is later than their own deadline, because they may be waiting for stragglers themselves.
+        """
         return self._straggler_deadline(self._reports_half_at) + self._options.min_timeout
 
     def _straggler_deadline(self, half_at: float | None) -> float:
@@ -383,7 +446,7 @@ class Deadlines:
 
     @property
     def transfer_seconds(self) -> float:
-        """The expected duration of the all-gather, according to the leader and to this member's own link.
+        """The expected seconds to send the summed slices to all members, by the leader's plan or this member's link.
 
         It is capped, because message loss and false reports inflate the measurements, and repairs wait for it.
         """
@@ -397,19 +460,22 @@ class Deadlines:
 
     @property
     def overdue_at(self) -> float:
-        """The time after which missing parts are presumed lost instead of in flight."""
+        """The time after which a missing slice of the result is presumed lost, and is requested again."""
         return self._proposed_at + 2 * self.transfer_seconds
 
     @property
     def relay_at(self) -> float:
-        """The time after which the leader resends others' parts. Without measurements they may take much longer."""
+        """The time after which the leader resends slices of the result in place of the members that summed them.
+
+        While the links are unmeasured, the leader waits longer, since the slices may merely be slow.
+        """
         unmeasured = self._options.straggler_timeout(self._scatter_seconds) / 2
         turn = self.transfer_seconds if self._plan.gather_seconds else unmeasured
         return self.overdue_at + max(turn, self._options.heartbeat_interval)
 
     @property
     def parts_deadline(self) -> float:
-        """The time at which the attempt is abandoned if a part is missing.
+        """The time at which the leader abandons the attempt if a summed slice of the result is still missing.
 
         If the links are measured, the slower half of the owners is held to their speeds. A retry moves shards but
         excludes no contribution, so `CollectiveOptions.grace` protects only the later attempts, and with them liveness.
@@ -423,14 +489,17 @@ class Deadlines:
 
     @property
     def resend_seconds(self) -> float:
-        """How long a shard may stay unacknowledged: twice what this member's link needs, if that is measured."""
+        """The seconds after which this member resends a gradient slice whose receipt was not acknowledged.
+
+        That is twice the time that its link needs for a whole vector, once that has been measured.
+        """
         pace = self._context.pace
         unmeasured = self._options.grace / self._options.straggler_factor
         seconds = 2 * pace if pace else unmeasured
         return max(self._options.heartbeat_interval, seconds)
 
     def downgrade_late_owners(self, record: StepRecord, now: float) -> None:
-        """Lower the estimated link speed of each owner that was well behind the faster half."""
+        """Lower the estimated link speed of each member that summed a slice and was well behind the faster half."""
         if self._parts_half_at is None or self._reports_half_at is None:
             return
         speeds = self._context.speeds
@@ -449,7 +518,14 @@ class Deadlines:
 def sign_contribution(
     context: Context, done: Contributed, wait_seconds: float, send_seconds: float
 ) -> SignedContribution:
-    """Sign this member's contribution, and attach its idle time and its upload time in the previous step."""
+    """Sign the gradient that this member has computed, so that it can be sent to the others.
+
+    Args:
+        context: The member's identity and keys.
+        done: The computed gradient with its digests.
+        wait_seconds: How long the member was idle in the previous step. It is reported to the leader.
+        send_seconds: How long the previous gradient took to upload. It is reported to the leader.
+    """
     work = done.contribution
     vector = done.measured
     telemetry = dataclasses.replace(work.telemetry, wait_seconds=wait_seconds, send_seconds=send_seconds)

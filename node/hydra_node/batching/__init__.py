@@ -1,5 +1,10 @@
-"""Splits each global batch among unequal workers, so that they finish together and equal machines earn equally.
+"""Splits each training step's samples among unequal machines, so that they finish together and equal ones earn equally.
 
-Start with `planner.BatchPlanner.plan`. The package imports only `errors`. The last axis of every array indexes
-workers. Leading axes, if any, index independent swarms, which lets the policy be trained on many at once.
+The swarm's leader calls `planner.BatchPlanner.plan` before every step; start there. The planner checks the workers'
+`telemetry` and passes it to a `policy`. The `estimator` turns it into each worker's costs, and `water_filling` finds
+the batch sizes for those costs. The `learned` policy corrects the costs with a small network that was trained by
+reinforcement learning. If samples differ in cost, `packing` decides who gets which.
+
+The last axis of every array indexes workers (see `arrays`). Leading axes, if any, index independent swarms, which lets
+the policy be trained on many at once. The package imports only `errors`.
 """

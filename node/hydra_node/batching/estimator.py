@@ -1,4 +1,4 @@
-"""Online estimation of each worker's costs: seconds = overhead + seconds per sample x samples.
+"""Estimates each worker's speed while it trains, by the model: seconds = overhead + seconds per sample x samples.
 
 A *log cost* is the logarithm of the seconds per sample. Estimates are NaN for a worker that has not been measured.
 """
@@ -32,14 +32,17 @@ _PROBE_FRACTION = 0.3
 
 
 class CostEstimator(WorkerIndexed):
-    """Estimates each worker's compute cost and overhead from its reports.
+    """Estimates how long each worker takes per sample and per step, from the timings that it reports.
+
+    A *log cost* is the logarithm of the seconds per sample. An *equal share* is the global batch divided by the number
+    of workers.
 
     Attributes:
-        log_cost: The smoothed log cost of an equal share.
+        log_cost: The smoothed log cost, at an equal share.
         forecast: The next step's log cost: its value a period ago if the load is clearly periodic, or else `log_cost`.
         noise: The mean absolute error of the forecast.
         log_costs: The measured log costs.
-        overheads: The measured overheads, in seconds.
+        overheads: The measured times that do not depend on the batch size, in seconds.
         sends: The measured upload times, in seconds.
         fractions: The fraction of the global batch on which each log cost was measured.
         fixed_cost: How much a log cost depends on the fraction of the global batch.
@@ -71,7 +74,10 @@ class CostEstimator(WorkerIndexed):
         total: int,
         workers: IntArray,
     ) -> None:
-        """Learn from a step in which `workers` (..., 1) shared `total` samples. See `BatchPolicy.observe`."""
+        """Update the estimates with the timings of one step, in which `workers` machines shared `total` samples.
+
+        `workers` has the shape `(..., 1)`. `BatchPolicy.observe` explains the other arguments.
+        """
         worked = (samples > 0) & (compute > 0)
         per_sample = np.where(worked, compute, np.nan) / np.maximum(samples, 1)
         measured = np.log(np.maximum(per_sample, _MIN_COST))
@@ -114,7 +120,7 @@ class CostEstimator(WorkerIndexed):
         self.forecast = np.where(self.is_periodic(), self.cycle.prediction, self.log_cost)
 
     def is_periodic(self) -> BoolArray:
-        """Return a mask of the workers whose load clearly follows a period."""
+        """Return a boolean mask of the workers whose speed clearly rises and falls with a fixed period."""
         periodic: BoolArray = self.cycle.advantage > _MIN_ADVANTAGE + self.noise**2
         return periodic
 
@@ -123,12 +129,20 @@ class CostEstimator(WorkerIndexed):
         return np.fmin(3 * lower_median(self.noise), _MAX_CHANGE).clip(min=_MIN_CHANGE)
 
     def overhead(self) -> FloatArray:
-        """Return the expected overhead in seconds, upload included. An unmeasured worker gets the swarm's median."""
+        """Return each worker's expected seconds per step that do not depend on its batch size, including its upload.
+
+        A worker that has not been measured gets the median of the others.
+        """
         return impute(self.overheads.robust_mean()) + impute(self.sends.robust_mean())
 
 
 class History(WorkerIndexed):
-    """Each worker's latest measurements of one quantity. `values` has them on its first axis, newest first."""
+    """The latest 32 measurements of one quantity for each worker.
+
+    Attributes:
+        values: The measurements, newest first, of shape `(32, ..., workers)`. Missing ones are NaN.
+        count: How many measurements each worker has.
+    """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
@@ -136,26 +150,26 @@ class History(WorkerIndexed):
         self.count = np.zeros(shape)
 
     def append(self, measured: FloatArray) -> None:
-        """Add the values that are not NaN."""
+        """Add a new measurement for each worker whose entry in `measured` is not NaN."""
         seen = ~np.isnan(measured)
         self.values = np.where(seen, np.concatenate([measured[None], self.values[:-1]]), self.values)
         self.count = np.minimum(self.count + seen, _HISTORY_LENGTH)
 
     @property
     def latest(self) -> FloatArray:
-        """The newest measurement."""
+        """Each worker's newest measurement, or NaN if it has none."""
         return self.values[0, ...]
 
     def median(self) -> FloatArray:
-        """Return the lower median."""
+        """Return the lower median of each worker's measurements, or NaN if it has none."""
         return lower_median(self.values, axis=0)[0, ...]
 
     def second_largest(self) -> FloatArray:
-        """Return the second longest duration, or zero if there is none."""
+        """Return the second largest of each worker's measurements, or zero if it has fewer than two."""
         return np.sort(np.nan_to_num(self.values), axis=0)[-2, ...]
 
     def robust_mean(self) -> FloatArray:
-        """Return a mean of durations that discounts outliers, but follows a lasting change."""
+        """Return a mean of each worker's measured durations that discounts outliers, but follows a lasting change."""
         usual = self.median()
         capped = np.minimum(self.values, _OUTLIER * usual)
         recent = self.values[:_RECENT]
@@ -166,14 +180,20 @@ class History(WorkerIndexed):
         return np.where(self.count > 1, mean.clip(np.fmin.reduce(recent), ceiling), first)
 
     def jitter(self, largest: FloatArray) -> FloatArray:
-        """Return the mean drop from one measurement to the next, counting each as at most `largest`."""
+        """Return how erratic each worker's measurements are: the mean decrease from one to the next.
+
+        An increase counts as zero, and a decrease as at most `largest`.
+        """
         drops = np.fmax(np.diff(self.values, axis=0), 0.0)
         mean: FloatArray = np.minimum(drops, largest).sum(axis=0) / np.maximum(self.count, 1)
         return mean
 
 
 class PeriodDetector(WorkerIndexed):
-    """Finds periodic load, by scoring each lag k on how well the log cost of k steps ago predicts the next.
+    """Detects workers whose speed varies periodically, for example because of another program that runs at intervals.
+
+    It scores each lag k on how well the log cost (the logarithm of the seconds per sample) of k steps ago predicts the
+    next one.
 
     Attributes:
         prediction: The next log cost according to the best lag.
@@ -188,7 +208,10 @@ class PeriodDetector(WorkerIndexed):
         self._scores = np.zeros((_LAGS, *shape))
 
     def observe(self, measured: FloatArray, smoothed: FloatArray) -> None:
-        """Score the lags on a `measured` log cost, against the `smoothed` estimate that preceded it."""
+        """Score how well each candidate period predicted a worker's `measured` log seconds per sample.
+
+        The periods compete with the `smoothed` estimate from before that measurement.
+        """
         # Errors are capped, or any two pauses would establish a period.
         smoothed_error = np.minimum((measured - smoothed) ** 2, 1.0)
         lag_errors = np.minimum((measured - self._past) ** 2, 1.0)
@@ -203,10 +226,10 @@ class PeriodDetector(WorkerIndexed):
 
 
 class FixedCost(WorkerIndexed):
-    """Estimates how much of the swarm's compute times does not shrink with the batch.
+    """Estimates what part of the workers' compute time does not shrink with the batch size.
 
     Such a fixed cost makes a small batch look slow per sample, so that a small share would justify itself. Each
-    candidate is scored on how steady the workers' speeds appear if time is proportional to candidate + samples.
+    candidate value is scored on how steady the workers' speeds appear if time is proportional to candidate + samples.
     """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
@@ -214,10 +237,14 @@ class FixedCost(WorkerIndexed):
         self._loss = np.zeros((len(_FIXED_COSTS), *shape))
 
     def observe(self, fractions: FloatArray, log_costs: FloatArray, change: FloatArray, luck: FloatArray) -> None:
-        """Score two successive log costs (2, ..., workers), measured on these `fractions` of the global batch.
+        """Score each candidate for the fixed compute time on the workers' two latest measurements.
 
-        Errors below `change` count as noise. The older one was `luck` above its forecast, which may or may not
-        last: a batch shrinks after bad luck, and must not get the credit for the recovery.
+        Args:
+            fractions: The fractions of the global batch that were measured, newest first, of shape `(2, ..., workers)`.
+            log_costs: The logarithms of the seconds per sample that they took, of the same shape.
+            change: The error below which a difference counts as noise.
+            luck: How far the older measurement was above its forecast, which may or may not last. A batch shrinks after
+                bad luck, and must not get the credit for the recovery.
         """
         levels = log_costs + np.log(fractions / np.add.outer(_FIXED_COSTS, fractions))
         error = levels[:, 0] - levels[:, 1]
@@ -228,7 +255,10 @@ class FixedCost(WorkerIndexed):
         self._loss = _EVIDENCE_DECAY * self._loss + resized * np.fmax(loss, 0.0)
 
     def part(self, fraction: FloatArray) -> tuple[FloatArray, FloatArray]:
-        """Return the fixed part of the time for a `fraction` (..., 1) of the global batch, and its standard error."""
+        """Return what fraction of a worker's compute time is fixed, and the standard error of that estimate.
+
+        `fraction` is the worker's part of the global batch, of shape `(..., 1)`.
+        """
         loss = self._loss.sum(axis=-1, keepdims=True)
         likelihood = np.exp(loss.min(axis=0) - loss)
         parts = 1 - fraction / np.add.outer(_FIXED_COSTS, fraction)
@@ -237,7 +267,10 @@ class FixedCost(WorkerIndexed):
 
 
 class MemoryLimit(WorkerIndexed):
-    """Infers memory limits: a batch larger than any that fit, and several times slower per sample, has thrashed."""
+    """Infers the largest batch that fits each worker's memory.
+
+    A batch has probably exceeded the memory if it is larger than any that fit, and several times slower per sample.
+    """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
@@ -248,7 +281,12 @@ class MemoryLimit(WorkerIndexed):
         self._steps_left = np.zeros(shape)
 
     def observe(self, samples: IntArray, slowdown: FloatArray) -> BoolArray:
-        """Return a mask of the workers that thrashed, given their batch sizes and the change of their log costs."""
+        """Update the memory limits after a step, and return a mask of the workers whose batches seem not to have fit.
+
+        Args:
+            samples: Each worker's batch size.
+            slowdown: The increase in the logarithm of its seconds per sample since its previous measurement.
+        """
         thrashes: BoolArray = (slowdown > _THRASHING) & (samples > self._fitted)
         recovers = slowdown < -_THRASHING  # so the earlier batches did not fit after all
         self._fitted = np.where(recovers, samples, np.maximum(self._fitted, samples * ~thrashes))
@@ -266,14 +304,26 @@ class MemoryLimit(WorkerIndexed):
         return thrashes
 
     def samples(self) -> FloatArray:
-        """Return the largest batches to try. They approach a limit from below, because overshooting costs more."""
+        """Return the largest batch to give each worker in view of its memory; infinite if no limit is known.
+
+        The batches approach a limit from below, because overshooting costs more.
+        """
         untried = self._too_large - self._fitted
         worth_trying = untried > _LIMIT_PRECISION * self._fitted + 1
         return np.where(worth_trying, np.floor(self._fitted + _PROBE_FRACTION * untried), self._fitted)
 
 
 def at_equal_share(log_cost: FloatArray, shares: FloatArray, fixed: FloatArray) -> FloatArray:
-    """Convert the log cost of several equal `shares` to one share's. `fixed` is the constant fraction of its time."""
+    """Convert a measured speed to what it would have been with an equal share of the global batch.
+
+    Args:
+        log_cost: The logarithm of the measured seconds per sample.
+        shares: The measured batch, in multiples of an equal share.
+        fixed: The fraction of an equal share's time that does not depend on the batch size.
+
+    Returns:
+        The logarithm of the seconds per sample at an equal share.
+    """
     converted: FloatArray = log_cost - np.log(fixed / shares + 1 - fixed)
     return converted
 

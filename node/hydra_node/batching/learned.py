@@ -1,4 +1,4 @@
-"""The learned policy: a small network decides which costs water-filling should assume, and who should rest.
+"""The `rl` batch policy: a small network decides which costs water-filling should assume, and which workers rest.
 
 Water-filling is optimal for known costs, but estimates are noisy, a step waits for its unluckiest worker, and every
 error becomes a difference in pay. `scripts/train_batch_policy.py` rewards the network for short steps and for equal pay
@@ -34,7 +34,10 @@ _TIME_SLICE = 0.03  # seconds; a shorter step measures the operating system's sc
 
 
 class PolicyAction(IntEnum):
-    """What the network decides for each worker."""
+    """The outputs of the batch policy's network for each worker.
+
+    The values index the first axis of an array of actions.
+    """
 
     COST = 0  # added to its log cost
     MARGIN = 1  # added to its overhead, in units of the swarm's compute time
@@ -44,17 +47,17 @@ class PolicyAction(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """The state of a swarm before a step.
+    """What the learned batch policy knows about the workers before a step: the network's input and their costs.
 
     Attributes:
         bounds: The allowed local batch sizes.
-        log_cost: The estimator's forecast.
-        overhead: Each worker's expected overhead, in seconds.
+        log_cost: The forecast of the logarithm of each worker's seconds per sample.
+        overhead: Each worker's expected seconds that do not depend on its batch size.
         compute: The seconds that the swarm needs for the batch without overheads, with the shape (..., 1).
         erratic: Mask of the workers whose overhead has varied by more than the time that their samples save.
         features: The network's input, with the shape (..., workers, features).
         cost_options: Changes to the log cost that the network can mix, with the shape (..., workers, options).
-        margin_options: Changes to the margin that the network can mix, with the same axes as `cost_options`.
+        margin_options: Changes to the safety margin that the network can mix, with the same axes as `cost_options`.
     """
 
     bounds: BatchBounds
@@ -67,11 +70,14 @@ class Observation:
     margin_options: FloatArray
 
     def inputs(self) -> tuple[FloatArray, ...]:
-        """Return the arguments of `policy_network` that follow its weights."""
+        """Return the arrays to pass to `policy_network` after its weights."""
         return self.features, self.cost_options, self.margin_options, self.bounds.present.astype(np.float64)
 
     def sizes(self, actions: FloatArray) -> IntArray:
-        """Return the local batch sizes for actions of the shape (len(Action), ..., workers)."""
+        """Return each worker's batch size: water-filling on the estimated costs, adjusted by the network's `actions`.
+
+        `actions` has the shape `(len(PolicyAction), ..., workers)`.
+        """
         bounds = self.bounds
         most = np.where(self.erratic & (actions[PolicyAction.REST] > 0), bounds.least, bounds.most)
         others_suffice = most.sum(axis=-1, keepdims=True) >= bounds.batch.total
@@ -87,16 +93,17 @@ class Observation:
 
 @functools.cache
 def pretrained_weights() -> Weights:
-    """Load the packaged weights, which every swarm uses."""
+    """Return the weights of the batch policy's network that ship with the package. They are loaded only once."""
     data = resources.files("hydra_node.batching").joinpath("weights.safetensors").read_bytes()
     return {name: value.astype(np.float64) for name, value in load(data).items()}
 
 
 def policy_network(weights: Weights, features: Any, cost_options: Any, margin_options: Any, present: Any) -> list[Any]:
-    """Return one array (..., workers) for each `PolicyAction`.
+    """Run the batch policy's neural network, and return one array of shape `(..., workers)` for each `PolicyAction`.
 
-    Workers share all weights and interact through the mean of the first layer (Zaheer et al., Deep Sets, 2017).
-    It accepts NumPy arrays and torch tensors, so that training and inference run the same code.
+    Workers share all weights and interact through the mean of the first layer (Zaheer et al., Deep Sets, 2017). The
+    function accepts NumPy arrays and torch tensors, so that training and inference run the same code. `Observation`
+    explains the inputs.
     """
     own = (features @ weights["own"] + weights["own_bias"]).clip(0.0)
     swarm = (present / present.sum(-1)[..., None])[..., None, :] @ own
@@ -110,7 +117,10 @@ def policy_network(weights: Weights, features: Any, cost_options: Any, margin_op
 
 
 class LearnedPolicy(BatchPolicy):
-    """The `rl` policy. `weights` defaults to the pretrained ones."""
+    """The `rl` batch policy: water-filling on costs that a network, trained by reinforcement learning, corrects.
+
+    `weights` are the network's, and default to the pretrained ones.
+    """
 
     def __init__(self, shape: tuple[int, ...], weights: Weights | None = None) -> None:
         super().__init__(shape)
@@ -126,7 +136,7 @@ class LearnedPolicy(BatchPolicy):
         return sizes
 
     def act(self, observation: Observation) -> FloatArray:
-        """Return the network's actions, with the shape (len(Action), ..., workers)."""
+        """Run the network on an observation, and return its outputs of shape `(len(PolicyAction), ..., workers)`."""
         return np.stack(policy_network(self._weights or pretrained_weights(), *observation.inputs()))
 
     def _slow_start(self, bounds: BatchBounds, plain: IntArray, compute: FloatArray) -> BatchBounds:

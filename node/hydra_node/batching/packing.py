@@ -1,4 +1,4 @@
-"""Give samples of unequal cost to workers, so that each worker's load is close to the share that the policy chose.
+"""Assigns samples of unequal cost to workers, so that each worker's load is close to the share that the policy chose.
 
 A clip of 30 seconds takes twenty times as long as one of two. With a few clips for each worker, equal numbers of clips
 would make every step wait for whoever got the long ones. So the policy divides *units* of work instead of samples, and
@@ -17,7 +17,10 @@ import numpy as np
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed
 
 UNITS_PER_SAMPLE = 8
-"""The units of work in a sample of average cost. A policy's shares are whole numbers of units."""
+"""The units of work in a sample of average cost.
+
+If samples differ in cost, workers' shares are counted in such units.
+"""
 NOBODY = -1
 _DECAY = 0.98  # per step, of the work and the samples that are remembered
 _PRIOR_SAMPLES = 4  # so that a newcomer's first long clip does not count as lasting bad luck
@@ -26,10 +29,10 @@ _LAST_RESORT = 1e30  # a finishing time that only the worker that has missed the
 
 
 class StepSamples(NamedTuple):
-    """The N samples of one step.
+    """The N samples of one training step, described by their costs, for dividing them among the workers.
 
     Attributes:
-        units: The work for each sample, of shape (N,).
+        units: The work for each sample, of shape (N,). An average sample has `UNITS_PER_SAMPLE`.
         missed_by: For each sample, the index of the worker that has already failed to deliver it, or NOBODY.
     """
 
@@ -38,7 +41,7 @@ class StepSamples(NamedTuple):
 
 
 class Packing(NamedTuple):
-    """Who computes the N samples of one step.
+    """An assignment of the N samples of one training step to the workers.
 
     Attributes:
         owners: The index of the worker that computes each sample, of shape (..., N).
@@ -52,7 +55,10 @@ class Packing(NamedTuple):
 
 
 class Packer(WorkerIndexed):
-    """Assigns the samples of each step. `shape` is `(..., workers)`, and all swarms get the same samples."""
+    """Assigns samples of unequal cost, such as audio clips, to workers, and evens out who gets the costly ones.
+
+    `shape` is `(..., workers)`. If it has leading axes, all those swarms get the same samples.
+    """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
@@ -60,10 +66,12 @@ class Packer(WorkerIndexed):
         self._samples = np.full(shape, float(_PRIOR_SAMPLES))
 
     def pack(self, items: StepSamples, shares: IntArray, due: BoolArray) -> Packing:
-        """Give each sample to a worker. The result affects later steps only once it is passed to `record`.
+        """Give each sample of a step to a worker, the costliest first, so that the loads come close to the `shares`.
+
+        The result affects later steps only once it is passed to `record`.
 
         Args:
-            items: The samples.
+            items: The samples' costs.
             shares: The units of work that each worker should get, of shape (..., workers).
             due: Mask of the workers that must get a sample, even if the cheapest exceeds their share.
         """
@@ -77,6 +85,7 @@ class Packer(WorkerIndexed):
             finish = (loads + units) / capacity
             if units > UNITS_PER_SAMPLE:
                 finish *= handicap
+            # The last and cheapest samples go to the workers that are due for a turn and still have none.
             if samples_left <= len(workers):
                 waiting = due & (loads == 0)
                 finish[~waiting & (waiting.sum(axis=-1, keepdims=True) >= samples_left)] = _LAST_RESORT
@@ -88,6 +97,6 @@ class Packer(WorkerIndexed):
         return Packing(owners, np.rint(loads).astype(np.int64), (owners[..., None] == workers).sum(axis=-2))
 
     def record(self, packing: Packing) -> None:
-        """Remember each worker's work and samples in a step, to even out their ratio in later steps."""
+        """Remember each worker's work and number of samples in a step, so that later steps can even out their ratio."""
         self._work = _DECAY * self._work + packing.loads / UNITS_PER_SAMPLE
         self._samples = _DECAY * self._samples + packing.counts

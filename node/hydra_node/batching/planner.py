@@ -1,4 +1,4 @@
-"""The leader's batch planner: turns worker telemetry into local batch sizes for the next step.
+"""The leader's batch planner, which turns the workers' reported timings into their batch sizes for the next step.
 
 Workers can lie about their timings, so `TelemetryCheck` compares each report with the leader's own step time before
 `BatchPlanner` passes it to the policy.
@@ -24,10 +24,12 @@ _UNEXPLAINED = 0.25  # of the step time
 
 
 class TelemetryCheck(WorkerIndexed):
-    """Checks reports against the step time of the first worker, which is the leader and trusts its own clock.
+    """Detects workers that understate their compute time, by checking that their timings add up to the step's duration.
+
+    The reference is the first worker, which is the leader and trusts its own clock.
 
     Attributes:
-        factor: Each worker's inferred over its reported compute time in the previous step.
+        factor: Each worker's inferred compute time divided by its reported one, in the previous step.
     """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
@@ -37,9 +39,10 @@ class TelemetryCheck(WorkerIndexed):
         self._compute = np.full(shape, np.nan)
 
     def check(self, compute: FloatArray, overhead: FloatArray, wait: FloatArray) -> BoolArray:
-        """Return a mask of the workers newly caught misreporting: compute + overhead + wait must be the step time.
+        """Check one step's reported seconds, and return a mask of the workers that are newly caught misreporting.
 
-        `wait` refers to the previous step, and includes the upload. An idle worker's `compute` is zero.
+        A worker's compute, overhead and wait must add up to the step's duration. `wait` refers to the previous step,
+        and includes the upload. An idle worker's `compute` is zero.
         """
         reported = self._reported + wait
         # Neither a majority that inflates its waits nor a pause of the leader alone may incriminate a worker.
@@ -58,7 +61,7 @@ class TelemetryCheck(WorkerIndexed):
 
 
 def median(values: FloatArray) -> float:
-    """Return the upper median of the non-NaN values, or NaN if there are none."""
+    """Return the median of the non-NaN values, or NaN if there are none. Of two middle values, take the upper."""
     return float(np.sort(values)[np.count_nonzero(~np.isnan(values)) // 2])
 
 
@@ -77,7 +80,9 @@ _NO_REPORT = Telemetry(0, math.nan, math.nan, math.nan)
 
 
 class BatchPlanner:
-    """A planner of local batch sizes for one swarm with changing membership.
+    """Decides how many samples each member of a swarm computes in the next step, from the timings that they report.
+
+    The members may change between steps.
 
     Args:
         name: The policy: `equal`, `waterfill` or `rl`.
@@ -112,7 +117,7 @@ class BatchPlanner:
         return dict(zip(members, sizes.tolist(), strict=True))
 
     def assign(self, items: StepSamples, members: Sequence[str], telemetry: Mapping[str, Telemetry]) -> list[str]:
-        """Return the member that computes each sample of the next step, if samples differ in cost.
+        """Return the peer ID of the member that computes each sample of the next step, for samples that differ in cost.
 
         The other arguments are as for `plan`, except that a report counts units of work instead of samples.
         """
@@ -137,6 +142,7 @@ class BatchPlanner:
         new = {
             member: telemetry[member]
             for member in self._members
+            # Identity tells a new report from a repeated one. Two steps could well give equal values.
             if member in telemetry and telemetry[member] is not self._latest.get(member)
         }
         if not new:

@@ -1,4 +1,8 @@
-"""The batch policy interface and the analytic policies."""
+"""The base class of the policies that split a step's samples among workers, and the two policies without a network.
+
+Two rules bind every policy. Each live worker gets samples now and then (`IdleTurns`), and none gets more than an equal
+share unless the leader has seen it be that fast (`ProvenSpeed`).
+"""
 
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
@@ -15,10 +19,14 @@ _FIRST_SHARE = 0.125  # of an equal share
 
 
 MAX_IDLE_STEPS = 16
+"""The most steps in a row for which a worker goes without samples, if there are enough samples for all."""
 
 
 class IdleTurns(WorkerIndexed):
-    """Decides who must get work: a newcomer at once, and an idle worker every 2, then 4, 8 and 16 steps.
+    """Makes sure that every worker gets a sample now and then: a newcomer at once, an idle one every 2, 4, 8, 16 steps.
+
+    An idle worker earns nothing and reports no speed, so a wrong estimate of it would never be corrected. Everyone
+    waits for a worker that really is slow, so its turns become exponentially rarer.
 
     Attributes:
         idle_steps: The steps since each worker last had samples. A newcomer has missed one.
@@ -31,7 +39,10 @@ class IdleTurns(WorkerIndexed):
         self._step = 0
 
     def due(self, total: int, present: BoolArray) -> BoolArray:
-        """Return a mask of the workers that must get one of the next `total` samples; the longest idle go first."""
+        """Return a mask of the idle workers that must get at least one of the next step's `total` samples.
+
+        If there are too few samples, those that have been idle longest go first.
+        """
         doublings = np.floor(np.log2(self._unwanted_steps + 1))
         interval = np.minimum(2**doublings, MAX_IDLE_STEPS)
         # Turns fall on the same steps for all workers, so that the swarm waits for its slow ones only once.
@@ -41,7 +52,7 @@ class IdleTurns(WorkerIndexed):
         return due
 
     def record(self, sizes: IntArray, due: BoolArray) -> None:
-        """Note the local batch sizes of a step, and who was due in it."""
+        """Note each worker's batch size in a step, and the mask of the workers that were `due` for a sample in it."""
         self.idle_steps = np.where(sizes > 0, 0, self.idle_steps + 1)
         self._unwanted_steps = np.where(sizes > due, 0, self._unwanted_steps + 1)
         self._step += 1
@@ -52,7 +63,7 @@ _PROOF_STEPS = 8
 
 
 class ProvenSpeed(WorkerIndexed):
-    """How many samples each worker has delivered in how many seconds, by the leader's clock."""
+    """Tracks each worker's speed by the leader's own clock, to limit the share that false timing reports can win."""
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
@@ -60,16 +71,19 @@ class ProvenSpeed(WorkerIndexed):
         self._seconds = History(shape)
 
     def observe(self, samples: IntArray, seconds: FloatArray) -> None:
-        """Note a step's local batches, padding included, and their times. A batch without a time proves no speed."""
+        """Note how many `samples`, padding included, each worker computed in how many `seconds` by the leader's clock.
+
+        A batch without a time proves no speed.
+        """
         seconds = np.where(seconds > 0, seconds, np.inf)
         self._samples.append(np.where(samples > 0, samples, np.nan))
         self._seconds.append(np.where(samples > 0, seconds, np.nan))
 
     def justified(self, sizes: IntArray, has_room: BoolArray) -> FloatArray:
-        """Return the most samples that each worker's speed justifies, compared with those who could take them instead.
+        """Return the most samples that each worker's measured speed justifies, compared with those who could take them.
 
         Args:
-            sizes: The local batches that the policy has chosen.
+            sizes: The local batch sizes that the policy has chosen.
             has_room: Mask of the workers that could take more.
         """
         # Uploads do not count, because the leader cannot time them: a false report would prove a false speed.
@@ -90,7 +104,10 @@ def _sum_of_others(values: FloatArray) -> FloatArray:
 
 @dataclass(frozen=True, slots=True)
 class BatchBounds:
-    """The choice that a policy has in one step: each worker gets from `least` to `most` samples of the batch."""
+    """The limits within which a policy splits one step's `batch`: each worker gets from `least` to `most` samples.
+
+    `present` is the mask of the workers that are available.
+    """
 
     batch: GlobalBatch
     present: BoolArray
@@ -99,7 +116,7 @@ class BatchBounds:
 
 
 class BatchPolicy(WorkerIndexed, ABC):
-    """Base class of policies that split a global batch into local batches.
+    """Base class of the policies that split each step's global batch among the workers. Subclasses implement `choose`.
 
     Args:
         shape: `(..., workers)`, the shape of all array arguments and results. Leading axes index independent swarms.
@@ -118,24 +135,24 @@ class BatchPolicy(WorkerIndexed, ABC):
         self._bounds: BatchBounds | None = None  # of the latest plan
 
     def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
-        """Update the policy from one step's measurements, in seconds; NaN marks a missing one.
+        """Update the estimates of the workers' speeds from one step's timings, in seconds. NaN marks a missing one.
 
         Args:
-            samples: Local batch sizes, including padding.
-            compute: The seconds spent on computing each local batch.
-            overhead: Local time that does not depend on the batch size.
-            send: Upload time of the previous contribution.
+            samples: The local batch sizes, including padding.
+            compute: The time spent on computing each local batch.
+            overhead: The local time that does not depend on the batch size.
+            send: The upload time of the previous gradient.
         """
         assert self._bounds is not None, "measurements follow a plan"
         workers = self._bounds.present.sum(axis=-1, keepdims=True)
         self.costs.observe(samples, compute, overhead, send, total=self._bounds.batch.total, workers=workers)
 
     def plan(self, batch: GlobalBatch, present: BoolArray) -> IntArray:
-        """Choose the local batch sizes of the next step.
+        """Choose how many samples each worker computes in the next step.
 
         Args:
             batch: The samples to divide.
-            present: Mask of the available workers. The others return as newcomers.
+            present: Mask of the available workers. The others are forgotten, and count as new when they return.
 
         Returns:
             Integer sizes with zero for absent workers. They sum to the batch along the last axis.
@@ -157,7 +174,7 @@ class BatchPolicy(WorkerIndexed, ABC):
 
     @abstractmethod
     def choose(self, bounds: BatchBounds) -> IntArray:
-        """Return the local batch sizes. `plan` and `assign` call it once per step."""
+        """Return each worker's batch size for one step, within `bounds`. `plan` and `assign` call it once per step."""
 
     def _shares(self, batch: GlobalBatch, present: BoolArray) -> tuple[IntArray, BoolArray]:
         """Return each worker's share of the batch, and a mask of the workers that are due for a turn."""
@@ -202,7 +219,10 @@ class BatchPolicy(WorkerIndexed, ABC):
 
 
 class EqualPolicy(BatchPolicy):
-    """Equal local batches, whatever was measured. The remainder goes to those that have had the fewest samples."""
+    """The `equal` batch policy: all workers get the same number of samples, whatever their speed.
+
+    The remainder goes to those that have recently had the fewest.
+    """
 
     def choose(self, bounds: BatchBounds) -> IntArray:
         share, remainder = np.divmod(bounds.batch.total, bounds.present.sum(axis=-1, keepdims=True))
@@ -212,7 +232,7 @@ class EqualPolicy(BatchPolicy):
 
 
 class WaterFillPolicy(BatchPolicy):
-    """Local batches with which all workers finish together if their costs stay as estimated."""
+    """The `waterfill` batch policy: batch sizes with which all workers finish together if they keep their speeds."""
 
     def choose(self, bounds: BatchBounds) -> IntArray:
         per_sample = np.exp(impute(self.costs.log_cost))

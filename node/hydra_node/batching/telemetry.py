@@ -1,4 +1,4 @@
-"""Per-step timing reports from workers."""
+"""The timings that a worker reports to the swarm's leader after each step, from which later batch sizes are chosen."""
 
 from dataclasses import dataclass
 
@@ -8,17 +8,17 @@ MAX_SECONDS = 86_400.0  # larger reported values are ignored
 
 @dataclass(frozen=True, slots=True)
 class Telemetry:
-    """A worker's untrusted report on one step, sent to the leader.
+    """A worker's timings of one training step, which it reports to the leader. The leader does not trust them.
 
     Attributes:
-        samples: Local batch size, including any padding that takes as long as real samples. Where samples differ in
+        samples: The local batch size, including any padding that takes as long as real samples. Where samples differ in
             cost, it is in the units of `packing` instead.
-        compute_seconds: Wall time spent on the local batch, including CPU throttling.
-        wait_seconds: Time spent waiting for other workers in the previous step.
-        overhead_seconds: Time that does not depend on the batch size.
-        send_seconds: Time that the previous contribution took to reach its shard owners, without waiting for others.
-        observed_seconds: Time from the plan to the finished contribution, or zero if unknown. The leader overwrites
-            it with its own measurement, so this field alone can be trusted.
+        compute_seconds: The wall time spent on the local batch, including CPU throttling.
+        wait_seconds: The time spent waiting for other workers in the previous step. The all-reduce fills it in.
+        overhead_seconds: The time that does not depend on the batch size.
+        send_seconds: The time that the previous gradient took to upload. The all-reduce fills it in.
+        observed_seconds: The time from the plan to the finished gradient, or zero if unknown. The leader overwrites it
+            with its own measurement, so this field alone can be trusted.
     """
 
     samples: int

@@ -16,7 +16,7 @@ _BISECTIONS = 18  # enough to find the level within 0.02 %, even if the costs sp
 
 @dataclass(frozen=True, slots=True)
 class GlobalBatch:
-    """A global batch, and how a worker computes its part of it.
+    """The number of samples in one training step across all workers, and how many a worker computes at once.
 
     Attributes:
         total: The samples of all workers in one step.
@@ -28,12 +28,12 @@ class GlobalBatch:
     micro_batch: int = 1
 
     def padded(self, sizes: IntArray) -> IntArray:
-        """Return the samples that these local batches cost, including those that only fill a micro-batch."""
+        """Round local batch `sizes` up to whole micro-batches, which gives the samples that each really costs."""
         micro_batches: IntArray = (sizes + self.micro_batch - 1) // self.micro_batch
         return micro_batches * self.micro_batch
 
     def affordable(self, budget: FloatArray) -> FloatArray:
-        """Return the local batch for a worker that has time for `budget` samples, padding included."""
+        """Return the largest batch of whole micro-batches for a worker that has the time for `budget` samples."""
         micro_batches: FloatArray = np.floor(budget / self.micro_batch)
         return micro_batches * self.micro_batch
 
@@ -47,7 +47,7 @@ def water_fill(
     most: FloatArray,
     slack: FloatArray | float = 0.0,
 ) -> IntArray:
-    """Return the local batch sizes that sum to the global batch and let the last worker finish soonest.
+    """Split a global batch among workers of unequal speed, so that the last of them finishes as soon as possible.
 
     Args:
         batch: The samples to divide.
@@ -56,6 +56,9 @@ def water_fill(
         least: The smallest allowed sizes: whole numbers whose sum is at most the global batch.
         most: The largest allowed sizes: whole numbers whose sum is at least the global batch.
         slack: The fraction by which a worker may finish late so that micro-batches are filled more evenly.
+
+    Returns:
+        Each worker's number of samples, of shape `(..., workers)`.
     """
     floor = overhead - np.where(most > 0, overhead, np.inf).min(axis=-1, keepdims=True)
     everything = batch.total + batch.micro_batch
@@ -90,6 +93,7 @@ def _find_level(
 ) -> tuple[FloatArray, FloatArray]:
     """Narrow the interval that holds the lowest level at which the sizes sum to `total`."""
     for _ in range(_BISECTIONS):
+        # The interval can span many orders of magnitude, so it is halved on a logarithmic scale.
         middle = np.sqrt(low * high)
         enough = np.einsum("...w->...", sizes_at(middle))[..., None] >= total  # faster than `sum` over few workers
         low = np.where(enough, low, middle)

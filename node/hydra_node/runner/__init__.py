@@ -1,10 +1,11 @@
-"""A training job on this machine: running its program, storing its steps, and replaying them.
+"""Runs a training job on this machine: it executes the job's program, stores its steps, and replays them for audits.
 
-Start at `sandbox`, which runs the job's program in a child process (`sandboxed`) within an `allowance` of time and
-memory. `journal` stores the steps, and `disk` keeps them within the node's quota.
+Start at `sandbox`, which runs a stranger's program in a child process (`sandboxed`) within limits on time and memory.
+`journal` stores recent steps and exchanges them with peers, `checkpoints` keeps whole training states, and `disk` holds
+a trainer's files within the node's quota.
 
-For audits, start at `replay`, which decides whether one step is true. `accusations` brings a false step before
-the committee. `verification` reads a job's certified steps, and `stretches` replays them all, alone or with
+For audits, start at `replay`, which recomputes one step and names whoever signed something false. `accusations` brings
+such a step before the job's validators. `verification` replays all certified steps of a job, alone or with
 `ray_workers`.
 
 `local_training` trains a job in this process alone, without a chain.

@@ -1,4 +1,8 @@
-"""Accusations: a file with one signed step and the state before it, named on chain against a bond."""
+"""Accusing a trainer of a false training step, and judging such an accusation.
+
+The evidence is a file with one signed step and the training state before it. The accuser names that file on the chain
+and posts a bond, and the job's validators replay it.
+"""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
@@ -36,11 +40,13 @@ _MAX_HEADER_BYTES = 2 * MAX_STEP_BYTES  # a step of the largest size leaves room
 
 
 class AccusedPart(msgspec.Struct, frozen=True):
-    """What an accusation says is false. Voters replay nothing else, so the rest of the step cannot shield a culprit.
+    """The part of a training step that an accusation says is false: some trainers' gradients, or the whole step.
+
+    Validators replay nothing else, so the rest of the step cannot shield a culprit.
 
     Attributes:
         step: The accused step.
-        contributors: The peers whose contributions are accused. If empty, the whole step is, with its sums.
+        contributors: The peers whose gradients are accused. If empty, the whole step is, including its sums.
     """
 
     step: SignedStep
@@ -48,7 +54,11 @@ class AccusedPart(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, step: SignedStep, culprits: Mapping[str, Offense]) -> Self:
-        """Return the smallest part that convicts `culprits`, given by peer. A false sum needs the whole step."""
+        """Return the smallest part of `step` whose replay convicts the `culprits`, which are given by peer ID.
+
+        A false sum needs the whole step.
+        """
+        # A sum can be checked only by recomputing all of its terms.
         if Offense.SUM in culprits.values():
             return cls(step)
         return cls(step, frozenset(culprits))
@@ -56,7 +66,7 @@ class AccusedPart(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Judgment:
-    """The outcome of an accusation. One without culprits is dismissed.
+    """The outcome of replaying an accused training step. An accusation without culprits is dismissed.
 
     Attributes:
         culprits: The offense of each convicted trainer, by wallet.
@@ -71,12 +81,12 @@ class Judgment:
 
 @dataclass(frozen=True, slots=True)
 class AccusationContext:
-    """An accusation, with what the chain said about the job when it was made.
+    """An accusation's evidence file, with the facts from the chain that are needed to judge it, as of when it was made.
 
     Attributes:
         cid: The CID of the accuser's evidence.
-        swarms: The IDs of the job's launches.
-        wallets: The wallet of each trainer's peer.
+        swarms: The swarm ID of each of the job's launches (its runs between restarts).
+        wallets: The wallet of each trainer, by peer ID.
         slashed: The wallets that had already lost their stake.
     """
 
@@ -87,6 +97,7 @@ class AccusationContext:
 
     @classmethod
     def of(cls, client: ChainClient, accused: Accused) -> Self:
+        """Read the job's trainers and swarms from the chain's history, as they were just before the event `accused`."""
         enrollment = enrollment_of(client, accused.job_id, before=accused)
         launches = certified_head_of(client.history, accused.job_id, before=accused).launch
         swarms = frozenset(swarm_id(client, accused.job_id, launch) for launch in range(1, launches + 1))
@@ -94,36 +105,48 @@ class AccusationContext:
 
 
 def max_evidence_bytes(spec: TrainingSpec) -> int:
-    """Return the most bytes that an accusation's file may have."""
+    """Return the most bytes that the evidence file of an accusation may have, in a job with this `spec`."""
     return _LENGTH_BYTES + _MAX_HEADER_BYTES + max_state_bytes(spec)
 
 
 def encode_evidence(accused_part: AccusedPart, state: TrainState) -> list[memoryview]:
-    """Return the consecutive parts of the file from which anyone can replay a step. They alias `state`."""
+    """Serialize the evidence for an accusation: the accused step, and the training `state` before it.
+
+    Returns:
+        The consecutive parts of the file, from which anyone can replay the step. They share memory with `state`.
+    """
     header = msgspec.msgpack.encode(accused_part, order="deterministic")
     return [memoryview(len(header).to_bytes(_LENGTH_BYTES) + header), *state.buffers()]
 
 
 def read_step(file: Path) -> SignedStep:
-    """Return only the step in a file of evidence that this machine has written. Blocking."""
+    """Read only the accused step from an evidence file that this machine has written, without the state. Blocking."""
     with file.open("rb") as opened:
         header_bytes = int.from_bytes(opened.read(_LENGTH_BYTES))
         return decode_canonical(opened.read(header_bytes), AccusedPart).step
 
 
 def publish_evidence(ipfs: IpfsClient, accused_part: AccusedPart, state: TrainState, tag: str) -> str:
-    """Store the file that proves a step false, keep it as `{tag}/evidence/{cid}`, and return its CID. Blocking."""
+    """Store the evidence that a training step is false in IPFS, and return its CID. Blocking.
+
+    The file is pinned under the name `{tag}/evidence/{cid}`.
+    """
     return store_evidence(ipfs, encode_evidence(accused_part, state), f"{tag}/evidence")
 
 
 def may_accuse(client: ChainClient, job_id: int, cid: str) -> bool:
-    """Return whether a wallet has not named a file yet, or only in accusations that have closed without any effect."""
+    """Return whether the client's wallet may name the evidence file `cid` in an accusation in this job.
+
+    It may if it has not done so before, or only in accusations that have closed without any effect.
+    """
     earlier = client.history.find(Accused, job_id=job_id, accuser=client.address, cid=cid)
     return all(outcome_of(client.history, each) is AccusationOutcome.CLOSED for each in earlier)
 
 
 def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | None:
-    """Accuse the step in a published file. Blocking. The caller must serve the file until validators have it.
+    """Send the transaction that accuses the training step in a published evidence file, against a bond. Blocking.
+
+    The caller must serve the file until the validators have it.
 
     Args:
         client: The accuser's client.
@@ -145,7 +168,9 @@ def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | 
 
 
 def judge(ipfs: IpfsClient, job: TrainingJob, model: FlatModel, case: AccusationContext) -> Judgment:
-    """Replay what is accused. Every machine that has the file reaches the same judgment. Blocking.
+    """Fetch an accusation's evidence, recompute the accused part of the step, and return who is guilty. Blocking.
+
+    Every machine that has the file reaches the same judgment. Invalid evidence convicts nobody.
 
     Raises:
         StorageError: No peer provides the file, or the local store failed.
@@ -189,7 +214,11 @@ def _find_culprits(
 
 
 def parse_evidence(data: bytes, model: Model) -> tuple[AccusedPart, TrainState]:
-    """Decode the output of `encode_evidence`. Raises InvalidEvidenceError."""
+    """Decode an accusation's evidence file into the accused step and the training state before it.
+
+    Raises:
+        InvalidEvidenceError: The file is malformed, oversized or not encoded canonically.
+    """
     header_bytes = int.from_bytes(data[:_LENGTH_BYTES])
     if header_bytes > _MAX_HEADER_BYTES:
         raise InvalidEvidenceError(f"the accused step has {header_bytes:,} bytes")

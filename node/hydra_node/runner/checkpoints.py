@@ -1,4 +1,4 @@
-"""The training states that a sponsor's machine keeps of a run, to export the best one and to verify in parallel.
+"""Whole training states on this machine's disk, for exporting the best one, verifying in parallel, or resuming.
 
 A digest beside each state reveals damage to the disk. A verifier trusts neither, and compares with the certified one.
 """
@@ -30,16 +30,16 @@ _FILE_NAME = re.compile(r"state-([0-9]{1,10})")
 
 @dataclass(frozen=True, slots=True)
 class KeptCheckpoints:
-    """A `folder` in which the file `state-N` holds the state after N steps. All methods block.
+    """A `folder` of training checkpoints, in which the file `state-N` holds the whole state after N steps.
 
-    While the job runs, another process may delete a state at any time.
+    All methods block. While a job runs, another process may delete a state at any time.
     """
 
     folder: Path
 
     @classmethod
     def of_job(cls, home: Path, client: ChainClient, job_id: int) -> Self:
-        """Return the checkpoints of a paid job, which need not exist."""
+        """Return the folder of checkpoints that this machine keeps for a job on the chain. It need not exist."""
         network = f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
         name = f"job-{job_id}"
         if client.rpc.host_key is not None:  # a host that restores a backup gives the later numbers to other jobs
@@ -49,22 +49,26 @@ class KeptCheckpoints:
         return cls(home / "checkpoints" / network / name)
 
     def steps(self) -> list[int]:
-        """Return the steps whose states are kept, in ascending order."""
+        """Return the step numbers for which the folder has a checkpoint, in ascending order."""
         names = (_FILE_NAME.fullmatch(path.name) for path in self.folder.glob("state-*"))
         return sorted(int(name[1]) for name in names if name)
 
     def path(self, step: int) -> Path:
-        """Return the file of a state, in the format of `TrainState.to_bytes`."""
+        """Return the path of the checkpoint after `step` steps. The file has the format of `TrainState.to_bytes`."""
         return self.folder / f"state-{step}"
 
     def load(self, program: ProgramLayout, step: int) -> TrainState:
-        """Read a state. Raises FileNotFoundError or InvalidStateError."""
+        """Read the whole training state after `step` steps. Raises FileNotFoundError or InvalidStateError."""
         from hydra_node.compute.engine.state import TrainState  # imports the kernels, which a listing does not need
 
         return TrainState.from_bytes(program, np.fromfile(self.path(step), np.uint8).data)
 
     def read_parameters(self, program: ProgramLayout, step: int) -> Vector:
-        """Return the trainable weights after `step` steps, which may be 0. Raises InvalidStateError if damaged."""
+        """Return the trainable weights after `step` steps; for step 0, the program's initial ones.
+
+        Raises:
+            InvalidStateError: The checkpoint is missing, or does not match the digest that was saved with it.
+        """
         from hydra_node.compute.engine.state import InvalidStateError
 
         if step == 0:
@@ -76,7 +80,7 @@ class KeptCheckpoints:
         raise InvalidStateError(f"{self.path(step)} is missing or damaged", remedy="delete it, and try again")
 
     def add(self, state: TrainState) -> None:
-        """Save a state atomically."""
+        """Save a training state atomically as the checkpoint of its step, together with its digest."""
         filesystem.private_directory(self.folder)
         for unfinished in self.folder.glob(".state-*"):  # of a process that was killed while it saved
             filesystem.discard(unfinished)
@@ -86,14 +90,14 @@ class KeptCheckpoints:
             file.writelines(state.buffers())
 
     def keep_only(self, state: TrainState) -> None:
-        """Save a state atomically, and then delete all earlier ones."""
+        """Save a training state atomically, and then delete the checkpoints of all earlier steps."""
         self.add(state)
         for step in self.steps():
             if step < state.step:
                 self.delete(step)
 
     def delete(self, step: int) -> None:
-        """Delete a state, if it exists."""
+        """Delete the checkpoint after `step` steps, if it exists."""
         filesystem.remove(self.path(step))
         filesystem.remove(self._digest_file(step))
 

@@ -1,4 +1,7 @@
-"""Keep a node within its disk quota, which covers the block store and the trainer's files."""
+"""Keeps a trainer within its node's disk quota: checks that a job fits, and deletes a job's files afterwards.
+
+The quota covers the block store and the trainer's own files.
+"""
 
 import contextlib
 import re
@@ -22,7 +25,7 @@ _INPUT_TAG = re.compile("training/([0-9]+)/")
 
 
 class StoredInputs(NamedTuple):
-    """A job's program and dataset, which have `nbytes` bytes together."""
+    """The CIDs of a training job's program and dataset, and their total size `nbytes`, for planning disk space."""
 
     program: Cid
     dataset: Cid
@@ -30,16 +33,19 @@ class StoredInputs(NamedTuple):
 
     @classmethod
     def of(cls, spec: TrainingSpec, nbytes: int) -> Self:
-        """Return the inputs that a spec names."""
+        """Return the program and the dataset that a job's `spec` names, which have `nbytes` bytes together."""
         return cls(Cid.parse(spec.program), Cid.parse(spec.dataset), nbytes)
 
     def missing_bytes(self, store: BlockStore) -> int:
-        """Return how much is still to be downloaded. Blocking."""
+        """Return how many bytes of the job's program and dataset are not in the block store yet. Blocking."""
         return max(0, self.nbytes - sum(store.present_sizes([self.program, self.dataset])))
 
 
 def usage(store: BlockStore) -> int:
-    """Return the bytes that count against the quota. Blocking."""
+    """Return the bytes on disk that count against the node's quota: its block store and its trainer's files.
+
+    Blocking.
+    """
     size = store.used_bytes()
     for file in (store.directory.parent / "training").rglob("*"):
         with contextlib.suppress(FileNotFoundError, PermissionError):  # a running job is deleting it
@@ -48,14 +54,20 @@ def usage(store: BlockStore) -> int:
 
 
 def trainer_quota(store: BlockStore) -> int:
-    """Return the node's quota in bytes or, without one, half of the space that other files leave. Blocking."""
+    """Return how many bytes of disk the node may use while training: its configured quota, if it has one. Blocking.
+
+    Otherwise it is half of the disk space that other programs' files leave.
+    """
     if store.quota is not None:
         return store.quota
     return (shutil.disk_usage(store.directory).free + usage(store)) // 2
 
 
 def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
-    """Leave the weights and data of `unused` jobs to garbage collection. Blocking."""
+    """Unpin the program and dataset of each job for whose ID `unused` is true, so that they can be collected.
+
+    Blocking.
+    """
     for pin in store.pins():
         found = _INPUT_TAG.match(tags.read(store, pin)[0])
         if found and unused(int(found[1])):
@@ -64,7 +76,7 @@ def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
 
 
 def require_room(store: BlockStore, needed: int, inputs: StoredInputs | None = None) -> None:
-    """Make room for `needed` bytes on the disk and within the quota, by collecting garbage if necessary. Blocking.
+    """Check that a job fits on the disk and within the node's quota, after collecting garbage if necessary. Blocking.
 
     Args:
         store: The node's block store.
@@ -102,7 +114,10 @@ def _check_room(store: BlockStore, needed: int, inputs: StoredInputs | None) -> 
 
 
 def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
-    """Delete all that a trainer keeps for a job. Blocking, and safe to repeat after a crash."""
+    """Delete a job's pinned inputs from the block store, and its files from the trainer's folder `training`.
+
+    Blocking, and safe to repeat after a crash.
+    """
     folder = training / f"job-{job_id}"
     tags.discard(store, lambda name: name.startswith(f"training/{job_id}/"))
     for path in folder.glob("*"):
@@ -110,7 +125,10 @@ def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
 
 
 def discard_samples(store: BlockStore, dataset: Cid) -> None:
-    """Delete the blocks of a dataset that no pin keeps, such as the samples that were fetched on demand. Blocking."""
+    """Delete the blocks of a dataset that nothing pins, such as the samples that were fetched while training.
+
+    Blocking.
+    """
     # To discard the dataset itself would remove its pin, if the node's owner has made one.
     holder = dag.encode([dataset])
     cid = Cid.of(Multicodec.DAG_CBOR, holder)
@@ -120,10 +138,10 @@ def discard_samples(store: BlockStore, dataset: Cid) -> None:
 
 
 def discard_restored_jobs(store: BlockStore, training: Path, history: EventStore) -> None:
-    """Delete all that a trainer keeps for its jobs, once after each restore of an older backup by its host.
+    """Delete the trainer's files for all jobs if the network's host has restored an older backup, once per restore.
 
-    The journals hold steps and launches that the restored chain does not know, and a lost job's number may now be that
-    of another job. The validator has each job's certified state. Blocking, and safe to repeat after a crash.
+    The journals hold steps that the restored chain does not know, and a lost job's number may now be that of another
+    job. The validator has each job's certified state. Blocking, and safe to repeat after a crash.
     """
     if not history.rollbacks:
         return

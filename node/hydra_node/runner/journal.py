@@ -1,16 +1,18 @@
-"""The files from which a trainer or a validator can return to the certified head, and how peers exchange them.
+"""The files from which a trainer or validator can rebuild a job's last certified state, and how peers exchange them.
 
-A journal is a folder with three kinds of file, each written atomically:
+A *journal* is a folder with three kinds of file, each written atomically:
 
-    state-N      a checkpoint of the state after N steps
+    state-N      a checkpoint of the training state after N steps
     step-N       the record, votes and result of step N
-    view-A-N     view N of launch A, against which the votes are checked
+    view-A-N     membership list N of launch A, against which the votes are checked
 
-Nothing in it is trusted. A state that is rebuilt from it counts only if it has the digest that the chain names.
+A *launch* is one run of the job's swarm between restarts. The *certified head* is the last step that the validators
+have certified, with its digests. Nothing in a journal is trusted: a state that is rebuilt from it counts only if it has
+the digest that the chain names.
 
 Peers ask each other for a journal's status and for ranges of its files. Validators follow a job in this way, and anyone
-who lacks the state at the head downloads it. A server only reads its disk, and a client checks what it gets against
-signatures or the chain.
+who lacks the state at the certified head downloads it. A server only reads its disk, and a client checks what it gets
+against signatures or the chain.
 """
 
 import asyncio
@@ -60,19 +62,22 @@ FILE_NAME = re.compile(r"(state|step|view-[0-9]{1,10})-[0-9]{1,10}")
 
 
 def state_file(step: int) -> str:
+    """Return the name of the journal's file that holds the training state after `step` steps."""
     return f"state-{step}"
 
 
 def step_file(step: int) -> str:
+    """Return the name of the journal's file that holds the record, votes and averaged gradient of `step`."""
     return f"step-{step}"
 
 
 def view_file(launch: int, number: int) -> str:
+    """Return the name of the journal's file that holds a swarm's membership list `number` in the job's run `launch`."""
     return f"view-{launch}-{number}"
 
 
 def parse_entry(data: bytes | memoryview) -> Entry:
-    """Decode the file of a step or a view. Raises InvalidStepError."""
+    """Decode a journal's file of one training step or one change of members. Raises InvalidStepError."""
     try:
         entries = messages.unpack_entries((memoryview(data),))
     except MalformedMessageError as error:
@@ -83,7 +88,10 @@ def parse_entry(data: bytes | memoryview) -> Entry:
 
 
 class Journal:
-    """A journal in `folder`. One thread may write while others read. All methods block and may raise OSError."""
+    """A `folder` with a job's recent checkpoints and the steps since, from which its training state can be rebuilt.
+
+    One thread may write while others read. All methods block and may raise OSError.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -91,20 +99,23 @@ class Journal:
         self._views: list[Entry] = []  # the latest that this process has written
 
     def states(self) -> list[int]:
-        """Return the steps of the checkpoints, in ascending order."""
+        """Return the step numbers for which the journal has a checkpoint, in ascending order."""
         return self._numbers("state")
 
     def add_step(self, launch: int, views: Sequence[Entry], entry: Entry) -> None:
-        """Store the next step with all `views` of its launch so far.
+        """Store a committed training step, with all membership lists (`views`) of the swarm's run `launch` so far.
 
         This replaces the same step of an abandoned branch, and drops the checkpoints that followed from that one.
-        Nothing else ever deletes a step beyond the head, so a validator keeps whatever it has signed for.
+        Nothing else ever deletes an uncertified step, so a validator keeps whatever it has signed for.
         """
         self._delete(state_file(step) for step in self.states() if step > entry.record.step)
         self.add_proof(launch, views, entry)
 
     def add_proof(self, launch: int, views: Sequence[Entry], entry: Entry) -> None:
-        """Like `add_step`, for the step that leads to a state which the journal already has."""
+        """Store a step and its swarm's membership lists like `add_step`, but keep the checkpoints that follow the step.
+
+        Use it for the step that leads to a state which the journal already has.
+        """
         if views and views[:1] != self._views[:1]:
             self._delete(name for name in self._names() if self._is_leftover(name, launch))
         for number, view in enumerate(views, start=1):
@@ -122,22 +133,24 @@ class Journal:
         return False
 
     def add_state(self, state: TrainState) -> None:
+        """Save a whole training state as a checkpoint in the journal."""
         self.write(state_file(state.step), state.buffers())
 
     def write(self, name: str, parts: Iterable[memoryview]) -> None:
+        """Write the concatenated `parts` atomically to the journal's file `name`."""
         self.folder.mkdir(parents=True, exist_ok=True)
         with atomic_write(self.folder / name) as file:
             file.writelines(parts)
 
     def checkpoint(self, state: TrainState, head_step: int, interval: int, keep: Collection[int] = ()) -> None:
-        """Save `state` if a checkpoint is due, and delete what is no longer needed to return to the head.
+        """Save `state` if a checkpoint is due, and delete the files that the last certified state does not need.
 
-        A checkpoint becomes useful once the head has passed it. Until then, the one before it stays and no further one
+        A checkpoint becomes useful once its step is certified. Until then, the one before it stays and no further one
         is saved, so the journal's size does not depend on the length of the job.
 
         Args:
-            state: The current state.
-            head_step: The earliest step that must remain within reach.
+            state: The current training state.
+            head_step: The earliest step whose state must remain within reach, normally the last certified one.
             interval: The fewest steps between two checkpoints.
             keep: Steps whose checkpoints must not be deleted.
         """
@@ -150,17 +163,31 @@ class Journal:
             self.add_state(state)
 
     def entry(self, name: str) -> Entry:
-        """Return a stored step or view. Raises FileNotFoundError or InvalidStepError."""
+        """Read the training step or change of members in the file `name`.
+
+        Raises FileNotFoundError or InvalidStepError.
+        """
         return parse_entry(filesystem.read_shared(self.folder / name))
 
     def read_step(self, launch: int, step: int, known_views: int) -> tuple[list[Entry], Entry]:
-        """Return the views after the first `known_views`, and the step that follows them. Raises like `entry`."""
+        """Read a stored step of the swarm's run `launch`, with the membership lists that are needed to check its votes.
+
+        Returns:
+            The entries of the lists after the first `known_views`, and the step's entry.
+
+        Raises:
+            FileNotFoundError: A file is missing.
+            InvalidStepError: A file is malformed.
+        """
         entry = self.entry(step_file(step))
         numbers = range(known_views + 1, entry.record.view + 1)
         return [self.entry(view_file(launch, number)) for number in numbers], entry
 
     def proof(self, head: CertifiedHead) -> list[Entry]:
-        """Return the views and the step that locate the head in its launch's log; empty if any is missing."""
+        """Return the log entries that prove where the last certified step lies in its swarm's log, if all are stored.
+
+        With them, a trainer can rejoin the swarm from its own checkpoint.
+        """
         try:
             if head.step == head.first_step:
                 return [self.entry(view_file(head.launch, 1))]
@@ -170,7 +197,11 @@ class Journal:
         return [*views, Entry(last.record, last.commit_proof)]
 
     def rebuild(self, program: ProgramLayout, step: int, digest: bytes) -> TrainState | None:
-        """Return the state after `step` steps, or None unless this journal leads to one with that `digest`."""
+        """Rebuild the training state after `step` steps from the latest checkpoint and the stored steps that follow it.
+
+        Returns:
+            The state, or None if a file is missing or invalid, or the result does not have `digest`.
+        """
         if step == 0:
             return TrainState.initial(program)
         base = max((each for each in self.states() if each <= step), default=0)
@@ -235,24 +266,31 @@ _Count = Annotated[int, msgspec.Meta(ge=0, lt=2**48)]
 
 
 class UnavailableError(HydraError):
-    """A peer did not deliver a file of its journal."""
+    """A peer did not deliver a requested checkpoint or training step from its journal."""
 
 
 class PeerActivity(Enum):
-    """What a peer does for the job."""
+    """What a peer says that it is doing for a training job. Validators use it to decide whom to wait for."""
 
     TRAINING = "training"
     """The peer is a member of a swarm that has a quorum, or is about to found one."""
     WAITING = "waiting"
-    """The peer would take part in a new launch."""
+    """The peer has loaded the job, and would take part if the validators started a new swarm."""
     APPLYING = "applying"
-    """The peer would take a seat, without which a hosted network does not give it the samples."""
+    """The peer wants a seat (a place as a trainer), without which a hosted network does not give it the samples."""
     SERVING = "serving"
-    """The peer only serves its journal: a validator, or a trainer that has paused or is exiting."""
+    """The peer only serves its stored steps: it is a validator, or a trainer that has paused or is exiting."""
 
 
 class JournalStatus(msgspec.Struct, frozen=True):
-    """A peer's claim about itself: its journal holds the first `steps` steps, the latest from `launch`."""
+    """A peer's unverified claim about what it does for a training job, and which steps and checkpoints it can serve.
+
+    Attributes:
+        activity: What the peer is doing.
+        launch: The run of the job's swarm, between restarts, to which its latest step belongs.
+        steps: The number of steps that its journal reaches.
+        states: The steps of its latest checkpoints.
+    """
 
     activity: PeerActivity = PeerActivity.SERVING
     launch: _Count = 0
@@ -268,17 +306,20 @@ class _Request(msgspec.Struct, frozen=True):
 
 
 def journal_protocol(swarm: bytes) -> str:
-    """Return the name of a job's journal protocol, given `swarm_id` for its launch 0."""
+    """Return the name of the peer-to-peer protocol under which a job's stored steps and checkpoints are served.
+
+    `swarm` identifies the job. It is the result of `swarm_id` for the launch number 0.
+    """
     return f"journal/1/{swarm.hex()}"
 
 
 def max_step_file_bytes(spec: TrainingSpec) -> int:
-    """Return the most bytes that the file of a step may have."""
+    """Return the most bytes that a journal's file of one training step may have, in a job with this `spec`."""
     return MAX_STEP_BYTES + vector_format(spec).width
 
 
 def checkpoint_interval(spec: TrainingSpec) -> int:
-    """Return the fewest steps between two checkpoints of a validator."""
+    """Return the fewest training steps between two checkpoints that a validator saves, in a job with this `spec`."""
     return max(CHECKPOINT_STEPS, max_segment_steps(spec))
 
 
@@ -286,7 +327,15 @@ def checkpoint_interval(spec: TrainingSpec) -> int:
 def serve_journal(
     host: "Host", protocol: str, journal: Journal, status: Callable[[], JournalStatus], admits: Callable[[PeerId], bool]
 ) -> Iterator[None]:
-    """Answer the peers that `admits` accepts while the context is active. The journal fills in the `states`."""
+    """Serve a journal's checkpoints and training steps to other peers while the context is active.
+
+    Args:
+        host: The running peer.
+        protocol: The result of `journal_protocol`.
+        journal: The files to serve.
+        status: Returns what this peer does for the job. The list of checkpoints is filled in from the journal.
+        admits: Returns whether a peer may be answered.
+    """
     # A validator on a public chain admits anybody, so requests must occupy neither its event loop nor
     # the threads that its jobs share.
     serving = HandlerThreads("journal", host.node.subnet, threads=4, share=2)
@@ -315,6 +364,7 @@ def serve_journal(
 
 def _read_range(folder: Path, request: _Request) -> tuple[int, bytes]:
     """Return a file's size and the requested range; a size of 0 if there is no such file."""
+    # The name comes from a peer, and must not lead outside the journal.
     if not FILE_NAME.fullmatch(request.name):
         return 0, b""
     try:
@@ -326,7 +376,7 @@ def _read_range(folder: Path, request: _Request) -> tuple[int, bytes]:
 
 
 class PeerJournals:
-    """The journals of a job's other peers.
+    """Downloads training steps and checkpoints from the journals of a job's other peers, which may stall or lie.
 
     No deadline can tell a slow link from a peer that stalls on purpose. So a fetch that takes long is not abandoned;
     another peer is asked as well. The next one is always the peer on which the least time has been spent, which spreads
@@ -348,7 +398,10 @@ class PeerJournals:
     async def watch(
         self, peers: Callable[[], Collection[str]], applicants: Callable[[], Collection[str]] = tuple
     ) -> NoReturn:
-        """Keep `statuses` current until canceled. Nothing is fetched from `applicants`, who have no stake locked."""
+        """Poll the job's `peers` and `applicants` for what they do and which steps they have, until canceled.
+
+        The answers are kept in `statuses`. Nothing is downloaded from applicants, who have no stake locked.
+        """
         polls: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
             while True:
@@ -364,7 +417,10 @@ class PeerJournals:
         raise AssertionError("only cancellation ends the loop")
 
     async def poll(self, peer: str) -> None:
-        """Update one peer's status. For a peer that is offline, this returns only after a pause."""
+        """Ask one peer what it does and which steps it has, and update `statuses`.
+
+        If it is offline, return after a pause.
+        """
         try:
             response = await self._ask(peer, _Request(), TIMEOUT_SECONDS)
             self.statuses[peer] = msgspec.msgpack.decode(response.body, type=JournalStatus)
@@ -380,7 +436,9 @@ class PeerJournals:
         is_wanted: Callable[[], bool] = lambda: True,
         parallel: int = MAX_PARALLEL,
     ) -> AsyncGenerator[T, None]:
-        """Yield what peers deliver, until the caller accepts one by closing this generator, or all have been asked.
+        """Fetch the same data from one peer after another, and yield each result for the caller to check.
+
+        The caller accepts a result by closing this generator. Otherwise it ends when all peers have been asked.
 
         Args:
             has_it: Selects the peers whose status claims the wanted data.
@@ -426,7 +484,10 @@ class PeerJournals:
         fetch: Callable[[str], Coroutine[Any, Any, T]],
         is_wanted: Callable[[], bool] = lambda: True,
     ) -> AsyncGenerator[T, None]:
-        """Like `offers`, for one step. A peer that only claims to have it costs about the time of two transfers."""
+        """Fetch one training step from one peer after another, like `offers`, with timing that suits a step's size.
+
+        A peer that only claims to have the step costs about the time of two transfers.
+        """
         patience = 2 * max_step_file_bytes(self._spec) / HOME_LINK_SPEED
         parallel = max(MAX_PARALLEL, PARALLEL_STEP_BYTES // max_step_file_bytes(self._spec))
         return self.offers(has_it, fetch, patience, is_wanted, parallel)
@@ -434,6 +495,7 @@ class PeerJournals:
     def _rank(self, has_it: Callable[[JournalStatus], bool], asked: Collection[str]) -> list[str]:
         claimants = [peer for peer, status in self.statuses.items() if has_it(status)]
         candidates = [peer for peer in claimants if peer not in asked and peer not in self._applicants]
+        # Ties are broken at random, or all readers would begin with the same peer.
         random.shuffle(candidates)
         return sorted(candidates, key=self._spent.__getitem__)
 
@@ -449,14 +511,17 @@ class PeerJournals:
     async def read_step(
         self, peer: str, launch: int, step: int, known_views: int, certified: bytes = b""
     ) -> tuple[list[Entry], Entry]:
-        """Return the views after the first `known_views`, and the step that follows them. Both remain to be checked.
+        """Download a training step from `peer`, with the membership lists that are needed to check its votes.
 
         Args:
             peer: The ID of the peer to ask.
-            launch: The number of the launch to which the step and its views belong.
+            launch: The run of the job's swarm, between restarts, to which the step belongs.
             step: The step's number.
-            known_views: How many views the caller has.
-            certified: The digest of the step's record, if the chain names it. Any number of views may then precede it.
+            known_views: How many of that run's membership lists the caller has.
+            certified: The digest of the step's record, if the chain names it. More lists may then precede it.
+
+        Returns:
+            The entries of the further lists, and the step's entry. Their signatures remain to be checked.
 
         Raises:
             UnavailableError: The peer did not deliver.
@@ -479,7 +544,10 @@ class PeerJournals:
         return view
 
     async def read(self, peer: str, name: str, limit: int) -> memoryview:
-        """Return a file of at most `limit` bytes. Raises UnavailableError."""
+        """Download the file `name`, of at most `limit` bytes, from a peer's journal into memory.
+
+        Raises UnavailableError.
+        """
         data = bytearray()
         async for part in self._ranges(peer, name, limit):
             data += part
@@ -488,7 +556,11 @@ class PeerJournals:
     async def download_state(
         self, program: ProgramLayout, step: int, digest: bytes, journal: Journal
     ) -> TrainState | None:
-        """Fetch the state with `digest` after `step` steps, and save it in `journal`. None if no peer delivers it."""
+        """Download the training state after `step` steps from peers, check its `digest`, and save it in `journal`.
+
+        Returns:
+            The state, or None if no peer delivers it.
+        """
 
         async def rebuild(_peer: str, copy: Journal) -> TrainState | None:
             return await asyncio.to_thread(copy.rebuild, program, step, digest)
@@ -506,12 +578,19 @@ class PeerJournals:
         is_wanted: Callable[[], bool],
         own: tuple[int, Path] | None = None,
     ) -> T | None:
-        """Copy the files that lead to the state after `step` steps from one peer after another, next to `journal`.
+        """Download a checkpoint and the later steps up to `step` into a temporary journal, and pass that to `use`.
 
-        The step and the file of the caller's `own` earlier state save the download of what leads up to that.
+        One peer after another is tried, until `use` accepts a copy.
+
+        Args:
+            step: The number of steps after which the training state is wanted.
+            journal: The caller's own journal, next to which the copies are made.
+            use: Called with the peer's ID and its copy. A false result rejects the copy.
+            is_wanted: Polled while waiting. The download ends once it is false.
+            own: The step and the file of an earlier state that the caller has, which saves downloading what led to it.
 
         Returns:
-            The first true result of `use` for a peer and its temporary copy; None if there is none while `is_wanted`.
+            The first true result of `use`, or None if there is none.
         """
 
         def has_it(status: JournalStatus) -> bool:
@@ -560,6 +639,8 @@ class PeerJournals:
                 raise UnavailableError(f"{peer} sent a malformed response: {error}") from error
             finally:
                 self._spent[peer] += time.monotonic() - started
+            # The peer names the size, so it is checked against the limit with every range. Short ranges could drag out
+            # a transfer.
             if not offset < size <= limit or len(response.payload) != min(RANGE_BYTES, size - offset):
                 raise UnavailableError(f"{peer} does not have {name}")
             yield memoryview(response.payload)

@@ -1,4 +1,4 @@
-"""Take all steps of a trusted job in this process, to the same bits as a swarm of one trainer."""
+"""Trains a trusted job in this process, without peers or a chain, to the same bits as a swarm of one trainer would."""
 
 import asyncio
 import math
@@ -38,7 +38,10 @@ T = TypeVar("T")
 
 
 async def run_stoppable(work: Callable[[], T]) -> T:
-    """Call `work` in a thread. On cancellation, its graphs raise `concurrent.futures.CancelledError`."""
+    """Run the blocking computation `work` in a thread that stops soon after the calling task is canceled, as by Ctrl+C.
+
+    On cancellation, the model graphs that `work` runs raise `concurrent.futures.CancelledError`.
+    """
     stopping = threading.Event()
 
     def raise_if_stopping() -> None:
@@ -59,7 +62,10 @@ async def run_stoppable(work: Callable[[], T]) -> T:
 
 
 def take_step(model: Model, samples: SampleSource, state: TrainState) -> float:
-    """Advance `state` by one step on the training split `samples`, and return the mean loss of the batch."""
+    """Train for one step on this machine alone, which updates `state` in place, and return the batch's mean loss.
+
+    `samples` is the job's training split.
+    """
     spec = model.program.spec
     shares = state.sampler_state.plan({_TRAINER: spec.global_batch})
     ranges = shares[_TRAINER]
@@ -77,13 +83,15 @@ def take_step(model: Model, samples: SampleSource, state: TrainState) -> float:
 def train_alone(
     ipfs: IpfsClient, spec: TrainingSpec, folder: Path, threads: int, report: Listener, *, should_stop: Observer
 ) -> TrainState:
-    """Train a job, and return its last state. The program runs without a sandbox. Call it with `run_stoppable`.
+    """Train a whole job on this machine, and return its last state. The job's program runs without a sandbox.
+
+    It blocks, so call it with `run_stoppable`.
 
     Args:
         ipfs: Holds the job's program and dataset.
         spec: The job.
         folder: Keeps a checkpoint from which another call resumes. It is saved every minute, and on cancellation.
-        threads: CPU threads that compute.
+        threads: The CPU threads that compute.
         report: Receives the progress.
         should_stop: Sees the first state and each later one, and says whether to end there. It may use the model.
 

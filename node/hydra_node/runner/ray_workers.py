@@ -1,7 +1,7 @@
-"""Replay workers on a Ray cluster. Importing this module needs Ray.
+"""Workers on a Ray cluster that recompute a job's training steps for `job verify`. Importing this module needs Ray.
 
 A worker needs no shared folder, chain or peer. It reads the job's program and data from Ray's object store, and gets a
-state with each task. The program runs in a sandbox there too.
+training state with each task. The program runs in a sandbox there too.
 """
 
 import asyncio
@@ -55,7 +55,10 @@ class SharedInputs:
 
     @classmethod
     def upload(cls, ipfs: IpfsClient, spec: TrainingSpec) -> Self:
-        """Copy a job's inputs from the block store. `pin_inputs` must have bounded their size. Blocking."""
+        """Copy a job's program and dataset from the block store into Ray's object store. Blocking.
+
+        `pin_inputs` must have bounded their size.
+        """
         bundles: list[Any] = []
         places = {}
         bundle = bytearray()
@@ -70,7 +73,15 @@ class SharedInputs:
 
 
 def count_possible_workers(spec: TrainingSpec, worker_bytes: int) -> int:
-    """Return how many workers of one CPU and `worker_bytes` can run. Blocking; raises HydraError if none can."""
+    """Return how many replay workers, each with one CPU and `worker_bytes` of memory, the Ray cluster can run.
+
+    Blocking.
+
+    This machine's free memory also limits the number, since it holds copies of each worker's training state.
+
+    Raises:
+        HydraError: No node of the cluster has room for one.
+    """
     nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
     workers = sum(int(min(node.get("CPU", 0), node.get("memory", 0) // worker_bytes)) for node in nodes)
     if not workers:
@@ -86,7 +97,10 @@ def count_possible_workers(spec: TrainingSpec, worker_bytes: int) -> int:
 
 @contextlib.asynccontextmanager
 async def ray_worker(certified: CertifiedJob, inputs: SharedInputs, worker_bytes: int) -> AsyncIterator[ReplayWorker]:
-    """Run a worker on the cluster, reserving one CPU and `worker_bytes` of memory. See `StartWorker`."""
+    """Start a worker on the Ray cluster, and yield a function that has it replay training steps from a given state.
+
+    The worker reserves one CPU and `worker_bytes` of memory, and is killed when the context ends.
+    """
     # The second thread answers pings while the first replays.
     actor: Any = ray.remote(ReplayActor).options(num_cpus=1, memory=worker_bytes, max_concurrency=2).remote()
 
@@ -108,7 +122,7 @@ async def ray_worker(certified: CertifiedJob, inputs: SharedInputs, worker_bytes
 
 
 class ReplayActor:
-    """The side of `ray_worker` that runs on the cluster."""
+    """The Ray actor that recomputes a job's training steps in a sandbox on a cluster node. `ray_worker` controls it."""
 
     _model: Model
     _samples: SampleSource
@@ -117,18 +131,21 @@ class ReplayActor:
         self._sandbox = JobSandbox()
 
     def open(self, inputs: SharedInputs, spec: TrainingSpec) -> None:
-        """Load the job. Call this first."""
+        """Load the job's program and dataset into the actor's sandbox. Call this before `advance`."""
         self._model, self._samples = self._sandbox.open(_SharedInputsClient(inputs), spec, WorkerOptions())
 
     def advance(self, state: NDArray[np.uint8], task: ReplayTask) -> NDArray[np.uint8]:
-        """Replay a task from a serialized state, and return the state reached. It only stops before a false step."""
+        """Recompute the training steps of `task` from a serialized `state`, and return the resulting state, serialized.
+
+        At a false step it merely stops, and leaves the verdict to the verifier.
+        """
         # The loaded state may share its memory with the array, which belongs to Ray's object store.
         reached = copy.deepcopy(TrainState.from_bytes(self._model.program, state.data))
         task.run(self._model, self._samples, reached)
         return _as_array(reached)
 
     def ping(self) -> None:
-        """Return at once, to show that this process runs."""
+        """Do nothing. The verifier calls it during a long replay to check that the actor's process still responds."""
 
     def close(self) -> None:
         """End the sandbox, and delete its temporary files."""

@@ -1,4 +1,4 @@
-"""The audit itself: recompute one step, and name whoever signed something false.
+"""The audit itself: recompute one training step, and name whoever signed something false.
 
 Validators, jurors and `hydra-node job verify` all call `replay`. It is exact, so they agree. It reads only what is
 signed and the job's spec, so an accuser cannot frame anybody by changing the rest of a record.
@@ -26,7 +26,10 @@ from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep
 
 
 class Offense(Enum):
-    """What a culprit did. Each value completes a sentence that begins with its name."""
+    """What a trainer did wrong in an audited training step.
+
+    Each value completes a sentence that begins with its name.
+    """
 
     SAMPLES = "claimed other samples than it was assigned"
     GRADIENT = "signed a false gradient"
@@ -37,11 +40,11 @@ class Offense(Enum):
 
 @dataclass(frozen=True, slots=True)
 class ReplayVerdict:
-    """The outcome of a replay.
+    """The outcome of recomputing a training step to check it.
 
     Attributes:
         culprits: The offense of each peer that signed something false. Empty if the step is true.
-        result: The step's true result, or None if a contribution was false or only one was replayed.
+        result: The step's true averaged gradient, or None if a trainer's gradient was false or only one was replayed.
     """
 
     culprits: dict[str, Offense]
@@ -49,12 +52,14 @@ class ReplayVerdict:
 
 
 def replay(model: Model, samples: SampleSource, state: TrainState, step: SignedStep) -> ReplayVerdict:
-    """Recompute a step. Contributions are judged first, and the owners' sums only if all of them are true.
+    """Audit a training step by recomputing it, and return which trainers signed a false gradient or sum.
+
+    The gradients are judged first, and the sums only if all gradients are true.
 
     Args:
         model: Runs the job's program. Its parameters are overwritten.
         samples: The job's training split.
-        state: The state before the step. It is not changed.
+        state: The training state before the step. It is not changed.
         step: A step that has passed `check_signed`.
 
     Returns:
@@ -69,7 +74,10 @@ def replay(model: Model, samples: SampleSource, state: TrainState, step: SignedS
 def replay_in_parts(
     model: Model, samples: SampleSource, state: TrainState, step: SignedStep
 ) -> Iterator[ReplayVerdict | None]:
-    """Like `replay`, but yield None after each contribution, so that other work can use the model in between."""
+    """Audit a training step like `replay`, but yield None after each trainer's gradient, and the verdict last.
+
+    Other work can use the model in between.
+    """
     spec = model.program.spec
     record = step.record
     sampler_after(spec, state, record)  # also bounds the work
@@ -90,6 +98,7 @@ def replay_in_parts(
         yield ReplayVerdict(culprits)
         return
 
+    # The same seed gives the same rounding as the owners used, so the digests of true sums match bit for bit.
     result = quantize(total, CODECS[spec.codec], rounding_key(record.step))
     yield ReplayVerdict(dict.fromkeys(_false_owners(step, result), Offense.SUM), result)
 
@@ -97,20 +106,30 @@ def replay_in_parts(
 def replay_contribution(
     model: Model, samples: SampleSource, state: TrainState, record: StepRecord, peer: str
 ) -> ReplayVerdict:
-    """Recompute only what `peer` contributed to a checked step. `replay` convicts whomever this does."""
+    """Recompute only `peer`'s gradient in a training step, and return whether what it signed is false.
+
+    The step's signatures must have been checked. A full `replay` convicts whomever this convicts.
+    """
     computed = _recompute(model, samples, state, record, peer)
     offense = _judge_contribution(record, record.contributors.index(peer), computed)
     return ReplayVerdict({} if offense is None else {peer: offense})
 
 
 def false_sample_counts(record: StepRecord) -> dict[str, Offense]:
-    """Return the contributors that claim other samples than they were assigned. That takes no computation."""
+    """Return the trainers in a step's record that claim another number of samples than they were assigned.
+
+    No gradient needs to be computed for that.
+    """
     claims = zip(record.contributors, record.samples, strict=True)
     return {peer: Offense.SAMPLES for peer, count in claims if count != count_positions(record.ranges.get(peer, ()))}
 
 
 def sampler_after(spec: EngineSpec, state: TrainState, record: StepRecord) -> SamplerState:
-    """Return the sampler's state after a step. Raises InvalidStepError unless the step follows from `state`."""
+    """Check that a step's record follows from the training `state`, and return the data sampler's state after the step.
+
+    Raises:
+        InvalidStepError: The step starts from another state, or its assignment of samples is invalid.
+    """
     if record.step != state.step or record.state_digest != state.digest():
         raise InvalidStepError(f"step {record.step} starts from another state than the one after the steps before it")
     try:

@@ -1,7 +1,11 @@
-"""Use a stranger's job without parsing its files or running its graphs in the process that holds the wallet.
+"""Runs a stranger's training job without parsing its files or running its graphs in the process that holds the wallet.
 
-`JobSandbox.open` returns a model and samples that behave like local ones, but pass each call to a child process.
-Only arrays of numbers and the checked manifest come back.
+`JobSandbox.open` returns a model and samples that behave like local ones, but pass each call to a child process. Only
+arrays of numbers and the checked manifest come back.
+
+The child's CPU time and memory are limited by what was counted for the job (`ResourceBudget`). Counts can be far too
+low: subnormal numbers or scattered reads make a valid graph over 30 times slower. The limits are in CPU time, so a
+machine that sleeps, is busy or has a CPU limit comes no closer to them.
 
 Example:
     >>> with JobSandbox() as sandbox:
@@ -71,7 +75,10 @@ _DECODED_SIZE = 10  # the memory of decoded graphs and samples, as a multiple of
 
 
 def reading_limits(spec: TrainingSpec, input_bytes: int, samples: int = 0) -> CallLimits:
-    """Return the limits for opening a job whose files have `input_bytes`, or for reading some of its `samples`."""
+    """Return the CPU time and memory that a sandbox may use to open a job, or to read a number of its `samples`.
+
+    `input_bytes` is the size of the job's program and dataset.
+    """
     weights = min(input_bytes, spec.frozen_bytes + 4 * spec.parameters)
     parsed = input_bytes - weights
     seconds = weights / _SLOWEST_LOADING + parsed / _SLOWEST_PARSING + samples * _SECONDS_PER_SAMPLE
@@ -81,7 +88,7 @@ def reading_limits(spec: TrainingSpec, input_bytes: int, samples: int = 0) -> Ca
 
 @dataclass
 class ResourceBudget:
-    """The CPU time and memory that one sandbox process may use for gradients.
+    """The CPU time and memory that a job's sandbox may use for gradients before the job counts as a runaway.
 
     A margin for each call would let a job with short calls be arbitrarily slow. They therefore share one `reserve`.
 
@@ -104,13 +111,16 @@ class ResourceBudget:
 
     @property
     def memory(self) -> int:
-        """The bytes that the model may take, in addition to those for reading."""
+        """The bytes that the sandbox may use for the model, in addition to those for reading the job's files."""
         counted = self.spec.frozen_bytes + profiler.vector_bytes(self.spec.parameters, 0) + self.summary.working_bytes
         copies = 1 if self.worker.device == CPU else 2  # a device's memory may be the machine's
         return MEMORY_TOLERANCE * (copies * counted + spare_memory(self.worker.threads))
 
     def seconds(self, buckets: Sequence[int]) -> float:
-        """Return the CPU seconds for a gradient whose micro-batches have these buckets, including the reserve."""
+        """Return the most CPU seconds that one gradient may take, including the reserve.
+
+        `buckets` has the padded sample length of each of its micro-batches, which selects the graph that runs.
+        """
         manifest = self.summary.manifest
         is_on_cpu = self.worker.device == CPU
         counted = sum(self.summary.operations[bucket] for bucket in buckets) / self.speed
@@ -123,13 +133,13 @@ class ResourceBudget:
         return self.reserve + self.extra_seconds + running + first_run * len(set(buckets) - self._used_buckets)
 
     def charge(self, buckets: Sequence[int], spent: float) -> None:
-        """Note that such a gradient took `spent` CPU seconds."""
+        """Update the reserve of CPU time after a gradient over micro-batches of `buckets` took `spent` seconds."""
         self.reserve = min(RESERVE_SECONDS, self.seconds(buckets) - spent)
         self._used_buckets.update(buckets)
 
 
 class RunawayJobError(HydraError):
-    """A job takes far more time or memory than was counted for it, or crashes every sandbox."""
+    """A training job takes far more CPU time or memory than its graphs should need, or crashes every sandbox."""
 
 
 @dataclass
@@ -152,7 +162,9 @@ class _Job:
 
 
 class JobSandbox:
-    """The child process of one job, which is replaced if it dies. Calls block, and take turns.
+    """Runs one untrusted training job in a confined child process, which is replaced if it dies.
+
+    Calls block, and run one at a time.
 
     Attributes:
         cpu_seconds: The CPU time of the children's calls so far, without loading.
@@ -171,7 +183,9 @@ class JobSandbox:
         self._starting = threading.Lock()
 
     def open(self, ipfs: IpfsClient, spec: TrainingSpec, worker: WorkerOptions) -> tuple[Model, SampleSource]:
-        """Load a job, unless it is loaded with the same options.
+        """Load a job into the sandbox, and return a model and samples that forward their calls to it.
+
+        A job that is already loaded with the same options is not loaded again.
 
         Args:
             ipfs: Holds the job's inputs, or fetches their blocks from peers when they are read.
@@ -183,8 +197,8 @@ class JobSandbox:
 
         Raises:
             RunawayJobError: The job should be dropped.
-            SandboxFailedError: This machine cannot run any sandbox at present.
-            InsufficientMemoryError: What is counted for it is not available.
+            CouldNotCheckError: This machine cannot run any sandbox at present.
+            InsufficientMemoryError: The memory that the job is estimated to need is not available.
             HydraError: An input is invalid or unavailable, or this machine's arithmetic is wrong.
         """
         worker = replace(worker, remote=None)
@@ -204,7 +218,7 @@ class JobSandbox:
         return _SandboxedModel(program, program.read_parameters(), worker.threads), train
 
     def counted_bytes(self) -> int:
-        """Return the memory that is counted for training or replaying the open job, on both sides of a sandbox."""
+        """Return the estimated memory for training or replaying the open job, in this process and its sandbox."""
 
         def count(job: _Job, budget: ResourceBudget) -> int:
             state_bytes = profiler.state_bytes(job.spec, profiler.TRAINER_VECTORS)
@@ -213,11 +227,11 @@ class JobSandbox:
         return self._retry(count)
 
     def read(self, call: partial[T], samples: int = 0) -> T:
-        """Call a function in the child that reads the open job's files, or some of its `samples`."""
+        """Run `call` in the sandbox with limits for reading the job's files and `samples` rows; return its result."""
         return self._retry(lambda job, budget: self._ask(call, _limits(job, budget, samples)))
 
     def convert(self, call: partial[T], memory: int) -> T:
-        """Like `read`, for a function that briefly takes `memory` more bytes."""
+        """Run `call` in the sandbox like `read`, but let it use `memory` more bytes, which are freed afterwards."""
 
         def attempt(job: _Job, budget: ResourceBudget) -> T:
             usual = _limits(job, budget)
@@ -229,7 +243,10 @@ class JobSandbox:
         return self._retry(attempt)
 
     def compute(self, call: partial[T], buckets: Sequence[int]) -> T:
-        """Call a function of `sandboxed` that runs the gradient graph of each of the `buckets`."""
+        """Run the gradient computation `call` in the sandbox within the job's CPU time budget, and return its result.
+
+        `buckets` has the padded sample length of each micro-batch, from which the allowed time follows.
+        """
 
         def attempt(job: _Job, budget: ResourceBudget) -> T:
             child = self._running_child()
@@ -246,7 +263,7 @@ class JobSandbox:
         return self._retry(attempt)
 
     def close(self) -> None:
-        """Kill the child for good, which returns its memory. This also ends a call in another thread."""
+        """Kill the sandbox's process for good, which frees its memory. This also ends a call in another thread."""
         with self._starting:  # or that call could start a child that nobody kills
             self.is_closed = True
             child = self._child
@@ -312,6 +329,7 @@ class JobSandbox:
         # A child that was killed because the owner needs the memory ends here, and is not held against the job.
         memory_limit = worker.memory_limit and worker.memory_limit - self._running_child().memory()
         free_bytes = profiler.check_memory(job.spec, memory_limit, job.vectors, summary.working_bytes)
+        # The parent allocates them only once, so a replacement child must not count them against the free memory again.
         job.vectors = 0
 
         budget = ResourceBudget(job.spec, summary, worker, speed, extra_seconds=self._extra_seconds)

@@ -1,6 +1,7 @@
-"""The child's side of a `JobSandbox`: everything that parses a sponsor's files or runs its graphs.
+"""The functions that run inside a `JobSandbox`: everything that parses a sponsor's files or runs its graphs.
 
-The child keeps only what it can load again. Trainable weights come with each call, so it can be killed at any time.
+The child process keeps only what it can load again. Trainable weights come with each call, so it can be killed at any
+time.
 """
 
 import contextlib
@@ -26,13 +27,13 @@ from hydra_node.ipfs.kubo.sandbox_pipe import PipedClient
 
 
 class JobSummary(NamedTuple):
-    """All that the parent learns of a job's files.
+    """What a sandbox reports about an untrusted job's files after parsing them. The parent process learns nothing else.
 
     Attributes:
         manifest: The program's manifest.
-        operations: The counted operations of each bucket's gradient, by the bucket's length.
+        operations: The counted operations of one micro-batch's gradient, by the padded length of its samples.
         working_bytes: The memory needed to run the graphs; see `profiler.working_bytes`.
-        samples: The size of the dataset.
+        samples: The number of rows in the dataset.
     """
 
     manifest: ProgramManifest
@@ -57,13 +58,20 @@ _kept = _Kept()
 
 
 def check_machine() -> float:
-    """Load and test the kernels, and return the operations of one CPU second. Raises SelfTestError."""
+    """Test that this CPU computes the exact kernels correctly, and return its operations per CPU second.
+
+    Raises:
+        SelfTestError: A kernel gives a wrong result.
+    """
     devices.require(CPU)
     return devices.speed(CPU, time.thread_time)
 
 
 def open_job(spec: TrainingSpec) -> JobSummary:
-    """Parse and check a job's graphs and its first sample, without allocating any tensor. Raises HydraError."""
+    """Inside the sandbox, parse and check a job's graphs and first sample, and keep them for later calls.
+
+    No tensor is allocated yet. Raises HydraError for an invalid job.
+    """
     ipfs = PipedClient()
     program = _kept.program = open_program(ipfs, spec)
     with report_disk_errors():
@@ -73,7 +81,10 @@ def open_job(spec: TrainingSpec) -> JobSummary:
 
 
 def load_weights(device: str, threads: int, cpu_limit: float, spare_bytes: int) -> None:
-    """Load the frozen weights, and set how gradients are computed. See `WorkerOptions` and `FlatModel`."""
+    """Inside the sandbox, load the open job's frozen weights onto `device`, and set the limits for computing gradients.
+
+    `WorkerOptions` and `FlatModel` explain the arguments.
+    """
     with report_disk_errors():
         _kept.executor = load_executor(_kept.program, device, threads)
     _kept.threads = threads
@@ -82,33 +93,33 @@ def load_weights(device: str, threads: int, cpu_limit: float, spare_bytes: int) 
 
 
 def opened_program() -> Program:
-    """Return the job's program, for other functions that run in the child."""
+    """Return the program of the job that this sandbox has opened, for other functions that run inside it."""
     return _kept.program
 
 
 def current_device() -> str:
-    """Return where the graphs run at present."""
+    """Return the name of the device, such as `cpu`, on which this sandbox currently runs the job's graphs."""
     return _kept.executor.device
 
 
 def read_parameters() -> Vector:
-    """Return the initial trainable weights."""
+    """Return the initial trainable weights of the job that this sandbox has opened, as one flat vector."""
     return _kept.program.read_parameters()
 
 
 def read_samples(indices: Indices) -> Samples:
-    """Decode and check some rows of the dataset."""
+    """Inside the sandbox, decode and check the rows of the open job's dataset at `indices`, and return them."""
     with report_disk_errors():
         return _kept.samples.take(indices)
 
 
 def gradient(parameters: Vector, samples: Samples) -> Gradient:
-    """Return `Model.gradient` at `parameters`."""
+    """Inside the sandbox, compute the gradient and loss of the job's model with these `parameters` on `samples`."""
     return _throttled_model(parameters).gradient(samples)
 
 
 def micro_gradient(parameters: Vector, batch: MicroBatch) -> Gradient:
-    """Return `Model.micro_gradient` at `parameters`."""
+    """Inside the sandbox, compute the gradient of the open job's model with these `parameters` on one micro-batch."""
     return _throttled_model(parameters).micro_gradient(batch)
 
 
@@ -127,7 +138,10 @@ def _throttled_model(parameters: Vector) -> FlatModel:
 
 @contextlib.contextmanager
 def report_disk_errors() -> Iterator[None]:
-    """Report a full disk as an ordinary error. As a crash, it would be blamed on the job."""
+    """Return a context that turns an OSError, such as from a full disk, into a HydraError with a remedy.
+
+    In a sandbox, the OSError would count as a crash, and be blamed on the job.
+    """
     try:
         yield
     except OSError as error:

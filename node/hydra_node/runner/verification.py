@@ -1,8 +1,16 @@
-"""Replay a job's certified steps, trusting neither its trainers nor its committee. This needs no stake or wallet.
+"""Verifies a whole job by recomputing its certified steps, trusting neither its trainers nor its validators.
 
-The inputs are the job's program and data, and the records that the chain names. Every gradient is computed anew, so a
-run that arrives at the certified digest proves that the model is the one that the spec describes. `stretches`
-divides such a run into the tasks that are defined here.
+This needs no stake or wallet. The inputs are the job's program and data, and the records that the chain names. Every
+gradient is computed anew, so a run that arrives at the certified digest proves that the model is the one that the spec
+describes.
+
+Checkpoints divide the steps into *stretches*, which workers can replay in parallel. A checkpoint with the certified
+digest is not yet true, since it may follow a false step. So a stretch counts only once the stretch before it has
+arrived at its first state. The two are then joined, and the verdict is always that of the first stretch: the same as in
+a replay from the first step to the last.
+
+Workers never give a verdict. Whenever one does not deliver a later state with the certified digest, the verifier
+repeats the task in its own sandbox.
 """
 
 import asyncio
@@ -48,7 +56,12 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class FalseCertifiedStep:
-    """The `accused_part` against a certified step that a replay refutes, and the offense of each culprit by wallet."""
+    """A training step that validators have certified, but that turns out to be false when it is recomputed.
+
+    Attributes:
+        accused_part: The step, and the part of it that an accusation should name.
+        culprits: The offense of each guilty trainer, by wallet.
+    """
 
     accused_part: AccusedPart
     culprits: Mapping[str, Offense]
@@ -56,14 +69,16 @@ class FalseCertifiedStep:
 
 @dataclass(frozen=True, slots=True)
 class ReplayTask:
-    """Consecutive steps of one segment, with all that a machine without the chain needs to replay them.
+    """Consecutive certified steps for a worker to recompute, with all that it needs without access to the chain.
+
+    The steps belong to one *segment*, the steps that the validators certified at once.
 
     Attributes:
         spec: The job's training spec.
         steps: The steps, whose signatures remain to be checked.
-        certificate: The committee's certificate of the segment.
+        certificate: The validators' certificate of the segment.
         swarm: The ID of the swarm that took the steps.
-        wallets: The wallet of each trainer's peer.
+        wallets: The wallet of each trainer, by peer ID.
         seconds: The time after which no further step begins.
     """
 
@@ -75,10 +90,13 @@ class ReplayTask:
     seconds: float
 
     def run(self, model: Model, samples: SampleSource, state: TrainState) -> FalseCertifiedStep | None:
-        """Apply true steps to `state` until the time is up, or return the first false one. Blocking.
+        """Recompute the task's steps and apply them to `state`, until one is false or the time is up. Blocking.
+
+        Returns:
+            The first false step, which is not applied, or None if there was none.
 
         Raises:
-            InvalidStepError: The committee certified a step or a state that does not follow.
+            InvalidStepError: The validators certified a step or a state that does not follow.
         """
         deadline = time.monotonic() + self.seconds
         for step in self.steps:
@@ -98,17 +116,17 @@ class ReplayTask:
 
 @dataclass(frozen=True, slots=True)
 class CertifiedJob:
-    """A job, and what the chain says about its training.
+    """A training job that is loaded for verification, with access to the steps that its validators have certified.
 
     Attributes:
         job_id: The job's ID.
         spec: Its training spec.
         model: Runs the job's program.
         samples: The job's training split.
-        head: The committee's certificates and restarts so far.
-        wallets: The wallet of each trainer's peer.
-        swarms: The ID of each launch's swarm, by the launch's number.
-        ipfs: Provides the certified segments.
+        head: The certified head: the validators' certificates and restarts so far.
+        wallets: The wallet of each trainer, by peer ID.
+        swarms: The swarm ID of each launch (a run of the job between restarts), by its number.
+        ipfs: Provides the files with the certified steps.
     """
 
     job_id: int
@@ -122,7 +140,12 @@ class CertifiedJob:
 
     @classmethod
     def load(cls, client: ChainClient, ipfs: IpfsClient, job_id: int, sandbox: JobSandbox, threads: int = 1) -> Self:
-        """Fetch a job's inputs, open them in `sandbox`, and read the head. Blocking; raises like `JobSandbox.open`."""
+        """Download a job's program and data, open them in `sandbox`, and read its certificates from the chain.
+
+        Blocking.
+
+        It raises the errors of `JobSandbox.open`.
+        """
         tag = f"verify/{job_id}"
         spec, _ = load_spec(client, ipfs, job_id, tag=tag)
         pin_inputs(ipfs, spec, tag)
@@ -132,12 +155,12 @@ class CertifiedJob:
         return cls(job_id, spec, model, samples, head, enrollment_of(client, job_id).wallets, swarms, ipfs)
 
     def steps(self, first: int, stop: int) -> Iterator[SignedStep]:
-        """Yield the certified steps from `first` to before `stop`, once their signatures are checked. Blocking.
+        """Download the certified steps from `first` to before `stop`, check their signatures, and yield them. Blocking.
 
         Raises:
             InvalidEvidenceError: A certificate names a file that does not hold its steps.
             InvalidStepError: A step is not properly signed.
-            StorageError: No peer provides a segment.
+            StorageError: No peer provides a file of steps.
         """
         for certification in self.head.certifications:
             if certification.certificate.step <= first or certification.first_step >= stop:
@@ -148,19 +171,29 @@ class CertifiedJob:
                     yield step
 
     def state_digest(self, step: int) -> bytes:
-        """Return the certified digest of the state after `step` steps, from 1 to the head. Raises like `steps`."""
+        """Return the digest that the validators have certified for the training state after `step` steps.
+
+        `step` lies between 1 and the last certified step. It raises the errors of `steps`.
+        """
         for certification in self.head.certifications:
             if certification.certificate.step == step:
                 return certification.certificate.state
         return next(self.steps(step, step + 1)).record.state_digest
 
     def is_certified(self, state: TrainState) -> bool:
-        """Return whether a state has the certified digest, which does not make it true. Raises like `steps`."""
+        """Return whether a training state has the digest that the validators certified for its step.
+
+        That does not prove that the steps before it were true. It raises the errors of `steps`.
+        """
         return state.digest() == self.state_digest(state.step)
 
     def read_state(self, path: Path, step: int) -> TrainState | None:
-        """Return the certified state after `step` steps if a file holds it, or else warn and return None. Blocking."""
+        """Read a checkpoint, and return it if it is the certified state after `step` steps. Blocking.
+
+        Otherwise log a warning and return None.
+        """
         try:
+            # The limit keeps a wrong or damaged file from filling the memory.
             size = min(path.stat().st_size, max_state_bytes(self.spec))
             state = TrainState.from_bytes(self.model.program, np.fromfile(path, np.uint8, size).data)
             if state.step != step or not self.is_certified(state):
@@ -172,7 +205,7 @@ class CertifiedJob:
         return state
 
     def latest_state(self, checkpoints: KeptCheckpoints, last_step: int) -> TrainState | None:
-        """Return the latest certified state among `checkpoints` that has at most `last_step` steps. Blocking."""
+        """Return the latest of the `checkpoints` up to `last_step` that holds a certified state, or None. Blocking."""
         for step in reversed(checkpoints.steps()):
             state = self.read_state(checkpoints.path(step), step) if 0 < step <= last_step else None
             if state is not None:
@@ -180,7 +213,13 @@ class CertifiedJob:
         return None
 
     def task(self, first: int, stop: int, seconds: float) -> ReplayTask:
-        """Return the task of replaying from step `first` to `stop` or the segment's end. Raises like `steps`."""
+        """Build a task for a worker to recompute the steps from `first` to before `stop`, for about `seconds`.
+
+        Blocking.
+
+        The task ends earlier if the steps that were certified together with `first` do. It raises the errors of
+        `steps`.
+        """
         certification = next(each for each in self.head.certifications if first < each.certificate.step)
         steps = [step for step in fetch_segment(self.ipfs, certification) if first <= step.record.step < stop]
         swarm = self.swarms[certification.launch]
@@ -194,18 +233,23 @@ SAVE_COST_RATIO = 10  # the lowest ratio of the time spent replaying to the time
 MAX_STARTS = 3  # of a worker that keeps failing
 
 ReplayWorker = Callable[[TrainState, ReplayTask], Awaitable[TrainState]]
-"""Has a worker replay a task from a state, which stays unchanged. Returns the state reached, or raises HydraError."""
+"""A function that has a worker recompute a task's steps from a training state, and returns the state that it reaches.
+
+The given state stays unchanged. A failure raises HydraError.
+"""
 
 
 StartWorker = Callable[[], contextlib.AbstractAsyncContextManager[ReplayWorker]]
-"""Starts a worker, which runs until the context ends. Raises HydraError."""
+"""A function that starts a `ReplayWorker`, which runs until the returned context ends. A failure raises HydraError."""
 
 
 @dataclass(eq=False, slots=True)
 class Stretch:
-    """Consecutive steps, of which those from `step` to before `stop` remain to be replayed.
+    """The training steps between two checkpoints, which can be recomputed independently of the others.
 
     Attributes:
+        step: The next step to recompute.
+        stop: The step before which the stretch ends.
         file: Holds the state after `step` steps. None once it has been read.
         state: The state from which the replay continues. Without it or a file, the stretch waits for the one before.
         is_taken: Whether it is being replayed.
@@ -223,7 +267,7 @@ class Stretch:
 
     @property
     def is_ready(self) -> bool:
-        """Whether a worker can take it."""
+        """Whether a worker can start on these steps: their first state is available, and nobody has taken them."""
         has_start = self.file is not None or self.state is not None
         return has_start and not self.is_taken and not self.has_ended
 
@@ -235,7 +279,10 @@ class _WorkerFailedError(HydraError):
 def plan_stretches(
     certified: CertifiedJob, start: TrainState, stop: int, checkpoints: KeptCheckpoints
 ) -> list[Stretch]:
-    """Divide the steps from `start` to before `stop` at those `checkpoints` that hold a certified state. Blocking."""
+    """Divide the steps from `start` to before `stop` into ranges that can be recomputed in parallel. Blocking.
+
+    A new range begins at each of the `checkpoints` that holds a certified state.
+    """
     stretches = [Stretch(start.step, stop, state=start)]
     for step in checkpoints.steps():
         file = checkpoints.path(step)
@@ -247,11 +294,11 @@ def plan_stretches(
 
 @dataclass
 class StretchReplay:
-    """One replay of a job's stretches.
+    """Verifies a job by recomputing the ranges of steps between its checkpoints, in parallel if there are workers.
 
     Attributes:
         certified: The job, opened in the verifier's own sandbox.
-        stretches: The result of `plan_stretches`. Stretches leave this list when they are joined, or follow a failure.
+        stretches: The result of `plan_stretches`. Ranges leave this list when they are joined, or follow a failure.
         saved: Receives the latest state that is known to be true, from which an interrupted replay can resume.
         on_progress: Called with the number of steps that have just been replayed.
     """
@@ -265,18 +312,18 @@ class StretchReplay:
     _own_sandbox: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def run(self, workers: Sequence[StartWorker] = ()) -> tuple[TrainState, FalseCertifiedStep | None]:
-        """Replay until all steps are true, or the first false one is known.
+        """Recompute the job's steps until all have proved true, or the first false one is known.
 
         Args:
             workers: Each starts one worker. Without any, or once none is left, the verifier's own sandbox replays.
 
         Returns:
-            The last true state, and the false step that follows it, if there is one.
+            The last true training state, and the false step that follows it, if there is one.
 
         Raises:
-            InvalidStepError: The committee certified a step or a state that does not follow. No trainer is to blame.
+            InvalidStepError: The validators certified a step or a state that does not follow. No trainer is to blame.
             InvalidEvidenceError: A certificate names a file that does not hold its steps.
-            StorageError: No peer provides a segment.
+            StorageError: No peer provides a file of steps.
         """
         async with (
             in_background(*map(self._supervise, workers)) as supervisors,
@@ -419,7 +466,7 @@ def _check(step: SignedStep, spec: TrainingSpec, swarm: bytes, wallets: Mapping[
 
 
 def check_model(certified: CertifiedJob, cid: str, state: TrainState) -> None:
-    """Raise InvalidEvidenceError unless the published model holds the parameters of `state`, bit for bit. Blocking."""
+    """Raise InvalidEvidenceError unless the published model `cid` has exactly the parameters of `state`. Blocking."""
     data = read_evidence(certified.ipfs, cid, checkpoint_limit(certified.spec))
     try:
         published = read_checkpoint(certified.model.program, data)

@@ -1,4 +1,4 @@
-"""Batches at given positions of a user's dataset or DataLoader."""
+"""Loads the samples that a swarm assigns to this member from the user's PyTorch dataset or DataLoader."""
 
 import copy
 import logging
@@ -30,7 +30,10 @@ Collate = Callable[[list[Any]], Any]
 
 
 class FixedRandomState:
-    """A context in which the global generators continue a fixed sequence. The user's sequence resumes afterwards."""
+    """A context in which the global random generators of Python, NumPy and torch follow a fixed sequence.
+
+    The user's own sequence resumes afterwards. It makes a dataset with random augmentations comparable between members.
+    """
 
     def __init__(self) -> None:
         self._python = random.Random(0).getstate()
@@ -48,7 +51,14 @@ class FixedRandomState:
 
 
 class BatchSource:
-    """Loads micro-batches. The arguments are those of `Swarm.batches`. Raises UnsupportedLoopError."""
+    """Turns the sample positions that a swarm assigns into collated micro-batches from a dataset or DataLoader.
+
+    A *position* counts samples from the start of training, across epochs and before shuffling. The arguments are those
+    of `Swarm.batches`.
+
+    Raises:
+        UnsupportedLoopError: The dataset is an `IterableDataset`, or the DataLoader has its own sampler or no batch.
+    """
 
     def __init__(self, data: Any, job: SwarmJob, micro_batch_size: int | None, collate: Collate | None) -> None:
         loader = data if isinstance(data, DataLoader) else DataLoader(data, DEFAULT_MICRO_BATCH_SIZE)
@@ -97,14 +107,23 @@ class BatchSource:
         )
 
     def load(self, micro_batches: Iterable[Indices]) -> Iterator[tuple[Any, int]]:
-        """Yield the collated samples at each array of positions and their number, or None and 0 if there are none."""
+        """Load one collated batch for each array of sample positions, and yield it with its number of samples.
+
+        If no sample is left of an array, the result is `(None, 0)`.
+        """
         indices = [self._indices_at(positions).tolist() for positions in micro_batches]
         self._indices[:] = filter(None, indices)
         batches = iter(self._loader)
         return (_counted(next(batches) if each else None, len(each)) for each in indices)
 
     def load_dry_run(self, count: int) -> list[Callable[[], tuple[Any, int]]]:
-        """Return functions that collate `count` samples, and two unequal parts of them. Raises UnsupportedLoopError."""
+        """Return the batches that test the user's loop: `count` samples, and two unequal parts of them.
+
+        Each is a function that returns a freshly collated batch and its size. A single sample has no parts.
+
+        Raises:
+            UnsupportedLoopError: The collate function drops all samples that were tried.
+        """
         for start in range(0, DRY_RUN_SAMPLES * count, count):
             indices = np.arange(start, start + count)
             # Neighbors in a sorted dataset are too much alike.
@@ -117,7 +136,10 @@ class BatchSource:
         raise UnsupportedLoopError("the collate function dropped all of the first samples")
 
     def describe(self) -> dict[str, str]:
-        """Return what members that share the data must agree on. Samples are compared at evenly spaced indices."""
+        """Return facts about the dataset by name, such as its length, which members compare to check that theirs match.
+
+        One fact is a digest of samples at evenly spaced indices.
+        """
         facts = {
             "shuffling of the dataset": str(self._sampler is not None),
             "samples per epoch": str(self._epoch_samples),

@@ -1,7 +1,7 @@
-"""The first batches of a loop. They reveal its modules, and whether its gradient can be averaged over members.
+"""Checks that the gradient of a user's training loop can be averaged over the members of a swarm.
 
-`DryRun` runs these batches. `LossObserver` records how the loop normalizes its loss, and `GradientGuard` whether it
-modifies gradients.
+`DryRun` observes the loop's first batches, which reveal its modules and whether its loss is a mean. `LossObserver`
+records how the loop normalizes its loss, and `GradientGuard` notices if it modifies gradients.
 """
 
 import contextlib
@@ -23,7 +23,7 @@ from hydra_node.swarm.errors import CallOrderError, UnsupportedLoopError
 _LOSSES = {each: inspect.signature(each) for each in (nn.functional.cross_entropy, nn.functional.nll_loss)}
 
 Modules = dict[nn.Module, dict[str, Tensor]]
-"""Modules in the order of their first call, with copies of their own buffers from before it."""
+"""A model's modules in the order of their first call, each with copies of its own buffers from before that call."""
 
 
 class _Loss(NamedTuple):
@@ -32,7 +32,10 @@ class _Loss(NamedTuple):
 
 
 class LossObserver(TorchFunctionMode):
-    """Records what the cross-entropy losses of one micro-batch are divided by."""
+    """Watches the cross-entropy losses of a training loop for one micro-batch, to learn what they average over.
+
+    With ignored or weighted labels, that is not the number of samples, and gradients must be weighted accordingly.
+    """
 
     def __init__(self) -> None:
         self.losses: list[_Loss] = []
@@ -55,7 +58,11 @@ class LossObserver(TorchFunctionMode):
         self.losses.append(_Loss(total if reduction == "mean" else None, is_uneven=total != target.numel()))
 
     def weight(self, samples: int) -> float:
-        """Return the denominator of the loss, which is `samples` by default. Raises UnsupportedLoopError."""
+        """Return what the observed loss is a mean over, such as the number of tokens, or `samples` if none was a mean.
+
+        Raises:
+            UnsupportedLoopError: Labels are masked or weighted, and the losses have no single denominator.
+        """
         denominators = [loss.denominator for loss in self.losses]
         if any(loss.is_uneven for loss in self.losses) and (None in denominators or len(set(denominators)) > 1):
             raise UnsupportedLoopError(
@@ -66,7 +73,10 @@ class LossObserver(TorchFunctionMode):
 
 
 class GradientGuard:
-    """Notices changes to gradients after the backward pass. They would affect one member's part and not the whole."""
+    """Detects a training loop that changes gradients between the backward pass and `Swarm.step`, as by clipping them.
+
+    Such a change would affect one member's part of the gradient, and not the whole.
+    """
 
     def __init__(self, parameters: Sequence[Tensor]) -> None:
         self._parameters = parameters
@@ -74,7 +84,7 @@ class GradientGuard:
         self._seen: dict[Tensor, tuple[int, Tensor]] = {}
 
     def check(self) -> None:
-        """Raise UnsupportedLoopError if a gradient was modified, and watch the next backward pass."""
+        """Raise UnsupportedLoopError if a gradient was modified since the backward pass, and watch the next one."""
         seen, self._seen = self._seen, {}
         for parameter, (version, total) in seen.items():
             gradient = parameter.grad
@@ -88,6 +98,7 @@ class GradientGuard:
                 self._hooks[parameter] = parameter.register_post_accumulate_grad_hook(self._record)  # type: ignore[no-untyped-call]
 
     def close(self) -> None:
+        """Remove the hooks with which the guard watches the parameters' gradients."""
         for hook in self._hooks.values():
             hook.remove()
 
@@ -97,7 +108,10 @@ class GradientGuard:
 
 
 def checksum(tensor: Tensor) -> Tensor:
-    """Return the bits of a tensor's sum, which also reveal changes through `.data` and are equal for NaN."""
+    """Return the bits of a tensor's sum, as a cheap way to notice that the tensor has changed.
+
+    Unlike a version counter, they reveal changes through `.data`. Unlike the sum itself, they compare equal for NaN.
+    """
     return tensor.detach().sum().float().view(torch.int32)
 
 
@@ -107,7 +121,7 @@ _SWITCHED_OFF = re.compile("Drop|StochasticDepth|Attention|BatchNorm")
 
 
 class DryRun(TorchFunctionMode):
-    """Compares the gradient of a batch with the weighted mean of the gradients of its parts.
+    """Tests a training loop before it joins a swarm: a batch's gradient must equal the weighted mean over its parts.
 
     Dropout and BatchNorm are in evaluation mode meanwhile. A loop that is random nonetheless is not compared.
 
@@ -138,7 +152,7 @@ class DryRun(TorchFunctionMode):
 
     @contextlib.contextmanager
     def observing(self) -> Iterator[None]:
-        """Observe this thread's forward and backward pass over one batch."""
+        """Return a context in which this thread's modules are recorded when called, with dropout and BatchNorm off."""
         thread = threading.get_ident()
         switched: list[nn.Module] = []
 
@@ -162,7 +176,10 @@ class DryRun(TorchFunctionMode):
                 module.training = True
 
     def add(self, parameters: Sequence[Tensor], weight: float) -> None:
-        """Record the gradients of a loss that is a mean over `weight`: first the whole batch's, then each part's."""
+        """Record the current gradients of `parameters`, for a loss that is a mean over `weight` samples or tokens.
+
+        Call it first for the whole test batch, and then for each of its parts.
+        """
         sign = 1 if self._norm is None else -1
         for each in parameters:
             self._has_gradient |= each.grad is not None
@@ -173,11 +190,15 @@ class DryRun(TorchFunctionMode):
             self._norm = self._measure()
 
     def check(self, *, has_scaler: bool, compare: bool) -> None:
-        """Raise an error if the swarm would not get the gradient of the global batch from this loop.
+        """Raise an error if a swarm would not get the gradient of the global batch from the observed training loop.
+
+        Args:
+            has_scaler: Whether the loop has passed a GradScaler to `Swarm.step`.
+            compare: Whether to compare the batch's gradient with the mean over its parts.
 
         Raises:
             CallOrderError: There was no backward pass.
-            UnsupportedLoopError: The loss is scaled by an unknown scaler, or with `compare` is not a mean.
+            UnsupportedLoopError: An unknown scaler scales the loss, or the compared gradients differ.
         """
         if self._scales_loss and not has_scaler:
             raise UnsupportedLoopError("a GradScaler scales the loss", remedy="pass it to swarm.step as scaler")

@@ -1,4 +1,4 @@
-"""Errors of a user's training loop. Each names a habit that would make the result differ from plain PyTorch."""
+"""The errors that `Swarm` raises for a user's training loop, mostly where the result would differ from PyTorch's."""
 
 from hydra_node.errors import HydraError
 
@@ -8,11 +8,11 @@ class CallOrderError(HydraError):
 
 
 class UnsupportedLoopError(HydraError):
-    """The model, optimizer, data or loop does something that a swarm cannot reproduce."""
+    """The user's model, optimizer, data or training loop does something that cannot be reproduced across machines."""
 
 
 class SetupMismatchError(HydraError):
-    """Members differ in their job, model, optimizer or data."""
+    """The processes that should train together differ in their job settings, model, optimizer or data."""
 
 
 class InvalidSwarmJobError(HydraError):
@@ -20,4 +20,4 @@ class InvalidSwarmJobError(HydraError):
 
 
 class TrainingInterruptedError(HydraError):
-    """The training loop was interrupted in the middle of a step."""
+    """The training state cannot be copied, because the loop was interrupted while it applied a step."""

@@ -1,4 +1,4 @@
-"""The settings of a swarm that trains from a user's loop."""
+"""The settings of a training run that several machines share through `Swarm`."""
 
 import hashlib
 from dataclasses import asdict, dataclass, field
@@ -62,7 +62,7 @@ class SwarmJob:
 
     @property
     def secret(self) -> bytes:
-        """The 32 bytes by which the members of this run recognize each other.
+        """The 32 bytes by which the members of this run recognize each other, derived from its name and invitation.
 
         A value derived from them is public, so scrypt makes guessing the invitation expensive.
         """
@@ -71,8 +71,9 @@ class SwarmJob:
 
     @property
     def is_lossy(self) -> bool:
+        """Whether gradients are quantized to 8 or 4 bits for sending, so that results differ from plain PyTorch."""
         return self.codec != "fp32"
 
     def describe(self) -> dict[str, str]:
-        """Return the fields on which members must agree."""
+        """Return the settings that all members of the run must share, as text by name, for comparing them."""
         return {name: str(value) for name, value in asdict(self).items() if name not in ("bootstrap", "invitation")}

@@ -1,7 +1,7 @@
 """Fault-tolerant data-parallel training from an ordinary PyTorch loop.
 
-`Swarm` is the interface for the loop. An `Accumulator` adds one process's micro-batches into its contribution to an
-all-reduce.
+`Swarm` is the interface for the loop. An `Accumulator` adds the gradients of one process's micro-batches into the
+vector that it contributes to an all-reduce.
 """
 
 import contextlib
@@ -31,11 +31,13 @@ from hydra_node.system import allocator
 
 
 class Accumulator:
-    """Adds up the gradients of a member's `positions`, which are its share of one global batch.
+    """Accumulates the gradients of the micro-batches in this member's share of one step, into one flat vector.
+
+    `positions` identifies the samples of that share.
 
     Attributes:
         micro_batches: The positions that remain, in the order and the groups in which they must be added.
-        vector: The contribution, complete once `is_done`.
+        vector: The input to the all-reduce, complete once `is_done`.
     """
 
     def __init__(self, model: LoopModel, positions: Indices, micro_batch_size: int) -> None:
@@ -47,10 +49,14 @@ class Accumulator:
 
     @property
     def is_done(self) -> bool:
+        """Whether the gradients of all micro-batches have been added."""
         return not self.micro_batches
 
     def add(self, weight: float, metrics: Mapping[str, float]) -> None:
-        """Add the gradients of the next micro-batch, whose loss is a mean over `weight`, and clear them."""
+        """Move the model's gradients for the next micro-batch into the vector, and add that batch's `metrics`.
+
+        `weight` is what the micro-batch's loss is a mean over, such as its number of samples or tokens.
+        """
         model = self._model
         parts = model.layout.split(self.vector)
         if weight > 0:  # a mean over nothing is not a number
@@ -146,32 +152,38 @@ class Swarm:
 
     @property
     def address(self) -> str:
-        """This member's multiaddr, for other members' `SwarmJob.bootstrap`."""
+        """This member's network address as a multiaddr, which other members can put in `SwarmJob.bootstrap`."""
         return self._network.address
 
     @property
     def steps(self) -> int:
-        """Number of optimizer steps completed."""
+        """The number of optimizer steps that have been completed, including those before `SwarmJob.start_step`."""
         return self.job.start_step if self._model is None else self._model.steps
 
     @property
     def metrics(self) -> dict[str, float]:
-        """The swarm's means of the latest all-reduce, or NaN if there is none. Clipping adds `grad_norm`."""
+        """The `metrics` passed to `step`, averaged over all members for the latest step, or NaN without a value.
+
+        With `max_grad_norm`, there is also `grad_norm`, the gradient's norm before clipping.
+        """
         found = {} if self._model is None else self._model.metrics
         return {name: value for name, value in found.items() if name != MONITOR}
 
     @property
     def digest(self) -> bytes:
-        """BLAKE3 digest of the parameters and buffers. After an all-reduce, it is equal on equal hardware."""
+        """The BLAKE3 digest of the model's parameters and buffers.
+
+        After a step, members on equal hardware have the same.
+        """
         return b"" if self._model is None else self._model.digest()
 
     @property
     def sampler_state(self) -> SamplerState:
-        """Which sample positions have been trained on, await a retry or were skipped."""
+        """The progress through the data: which sample positions were trained on, await a retry or were skipped."""
         return SamplerState() if self._workload is None else self._workload.sampler_state
 
     def take_over(self) -> None:
-        """Continue without the members that are absent, although they are a majority. Thread-safe.
+        """Continue training without the members that are absent, although too few remain for a majority. Thread-safe.
 
         Call it on every remaining member, only if the others are gone for good. If they are merely cut off, both sides
         keep training, and one loses its progress when they meet again. The request lapses with the next step.

@@ -1,10 +1,10 @@
-"""The replicated state of a user's loop: its parameters, buffers, optimizers and schedulers.
+"""The state of a user's training loop that all members keep identical: parameters, buffers, optimizers and schedulers.
 
 Every member steps its own torch optimizer with the same gradient, as under DistributedDataParallel. Buffers, such as
 BatchNorm's statistics, change in the forward pass: each member sends its change, undoes it, and applies the mean.
 
-One all-reduce carries one vector, whose `VectorParts` are the gradient and everything else that members must agree on
-after the step.
+One all-reduce carries a single vector. Its `VectorParts` are the gradient and everything else that members must agree
+on after the step.
 """
 
 import contextlib
@@ -30,7 +30,11 @@ _MIN_SPACED_LIMIT = 2**24
 
 
 class VectorParts(NamedTuple):
-    """Views of one vector. Each is a sum over micro-batches, divided by the number of samples."""
+    """The sections of the flat vector that a `Swarm` averages in each step: the gradient, buffers, metrics and checks.
+
+    Each field is a view of that vector. The gradient, its weight and the metrics are sums over micro-batches, divided
+    by the number of samples.
+    """
 
     gradient: Vector  # times its weight
     weight: Vector  # (1,) the denominator of the loss
@@ -46,10 +50,15 @@ class VectorParts(NamedTuple):
 
 
 class VectorLayout:
-    """The positions of the parts, given the number of `elements`, `parameters`, `metrics` and elements of `buffers`.
+    """Says where the gradient, the metrics and the buffers lie in the flat vector that a `Swarm` averages in each step.
 
-    With a `lossy` codec, each value outside the gradient has a quantization block to itself. It then keeps its sign and
-    is accurate to 2%, whatever the size of its neighbors.
+    Args:
+        elements: The number of elements in all parameters together.
+        parameters: The number of parameter tensors.
+        metrics: The number of metrics.
+        buffers: The number of elements in all buffers together.
+        lossy: Whether the vector is quantized. Each value outside the gradient then has a quantization block to itself,
+            so that it keeps its sign and is accurate to 2%, whatever the size of its neighbors.
     """
 
     def __init__(self, elements: int, parameters: int, metrics: int, buffers: int, *, lossy: bool) -> None:
@@ -65,23 +74,26 @@ class VectorLayout:
             )
 
     def zeros(self) -> Vector:
+        """Return a new float32 vector of zeros that has this layout's size."""
         return np.zeros(self.size, np.float32)
 
     def split(self, vector: Vector) -> VectorParts:
-        """Return views of a vector of `size` elements."""
+        """Return views of the sections of a flat vector that has this layout: the gradient, the metrics and so on."""
         return VectorParts(vector[: self._elements], *np.split(vector[self._start :: self._stride], self._ends[:-1]))
 
 
 MONITOR = "monitor"
-"""The metric that ReduceLROnPlateau receives."""
+"""The name of the metric whose mean over all members is passed to a ReduceLROnPlateau scheduler."""
 
 
 class LoopModel:
-    """The state behind one loop. Create it with `of`. Not thread-safe.
+    """The parameters, buffers, optimizers and schedulers of a user's loop, which a `Swarm` keeps equal on all members.
+
+    It copies their gradients into a flat vector, and applies the averaged vector. Create it with `of`. Not thread-safe.
 
     Attributes:
-        steps: Optimizer steps so far.
-        metrics: The means of the latest step.
+        steps: The optimizer steps so far.
+        metrics: The means of the metrics in the latest step.
         is_replaying: Whether the member has yet to take part in a step, and only applies those of the others.
     """
 
@@ -95,6 +107,8 @@ class LoopModel:
         self._layers = [type(each).__name__ for each in modules if not list(each.children())]
 
         self._parameters = rule.parameters
+        # Updates that are smaller than a 16-bit weight's precision would be lost, so such weights get a float32 master
+        # copy.
         self._masters = [each if each.dtype == torch.float32 else each.detach().float() for each in self._parameters]
         self._sparse = {each for each in self._parameters if each.grad is not None and each.grad.is_sparse}
         self.guard = GradientGuard(self._parameters)
@@ -123,7 +137,9 @@ class LoopModel:
 
     @classmethod
     def of(cls, job: SwarmJob, rule: UpdateRule, modules: Modules, metrics: Iterable[str]) -> Self:
-        """Take charge of the `modules` that the dry run has called, and reset their buffers to what they were before.
+        """Check that a loop's `modules` and optimizers can be replicated, and return the manager of their state.
+
+        The modules' buffers are reset to their values from before the test batches that revealed the modules.
 
         Raises:
             UnsupportedLoopError: The model or an optimizer cannot be replicated.
@@ -140,7 +156,10 @@ class LoopModel:
     # The loop's side
 
     def check_unmodified(self) -> None:
-        """Raise UnsupportedLoopError if the loop changed replicated state, which other members would not repeat."""
+        """Raise UnsupportedLoopError if the loop has changed gradients, parameters or optimizers outside `Swarm.step`.
+
+        The other members would not repeat such a change.
+        """
         self.guard.check()
         if self.rule.settings() != self._expected_settings:
             raise UnsupportedLoopError(
@@ -154,24 +173,29 @@ class LoopModel:
             )
 
     def add_gradients(self, parts: VectorParts, factor: float) -> None:
-        """Add `factor` times the parameters' gradients to `parts`."""
+        """Add `factor` times each parameter's current gradient to `parts`, the vector that will be averaged."""
         for index, (parameter, part) in enumerate(_paired(self._parameters, parts.gradient)):
             if parameter.grad is not None:
                 part.add_(parameter.grad.detach().to_dense().cpu(), alpha=factor)
                 parts.has_gradient[index] = 1
 
     def clear_gradients(self) -> None:
+        """Set the gradient of every optimized parameter to None."""
         for parameter in self._parameters:
             parameter.grad = None
 
     @torch.no_grad()
     def reset_buffers(self) -> None:
-        """Give the modules the replicated values of their buffers."""
+        """Reset the modules' buffers, such as BatchNorm's statistics, to the values on which all members agree."""
         for (module, name), value in zip(self._places, self._buffers, strict=True):
             module.get_buffer(name).copy_(value)
 
     def add_status(self, parts: VectorParts) -> None:
-        """Complete the `parts` of the member's contribution, and undo the changes to the buffers."""
+        """Complete this member's vector for a step with its buffers' changes, learning rate and frozen parameters.
+
+        The buffers are then reset, since only the mean change of all members is applied. A gradient that has overflowed
+        under a GradScaler is replaced by zeros and a flag.
+        """
         parts.share[:] = 1
         parts.learning_rate[:] = self.rule.learning_rate
         parts.trainable[:] = [each.requires_grad for each in self._parameters]
@@ -190,7 +214,7 @@ class LoopModel:
             parts.overflow[:] = 1
 
     def values(self) -> Vector:
-        """Return a vector whose gradient and buffers are the current parameters and buffers."""
+        """Return the current parameters and buffers as one flat vector, to send to the other members at the start."""
         vector = self.layout.zeros()
         for tensor, part in self._paired_values(vector):
             part.copy_(tensor.detach().nan_to_num())
@@ -199,11 +223,11 @@ class LoopModel:
     # The swarm's side
 
     def end_replay(self) -> None:
-        """Note that the member has caught up with the swarm, and takes part from the next step on."""
+        """Note that this member has caught up with the swarm's steps, and computes gradients itself from now on."""
         self.is_replaying = False
 
     def adopt(self, vector: Vector) -> None:
-        """Load the parameters and buffers from another member's `values`."""
+        """Overwrite the parameters and buffers with those in `vector`, which another member's `values` has returned."""
         with self._modifying(), torch.no_grad():
             for tensor, part in self._paired_values(vector):
                 theirs = part.to(tensor.device)
@@ -211,10 +235,11 @@ class LoopModel:
                 tensor.copy_(torch.where(theirs == tensor.nan_to_num().float(), tensor, theirs.to(tensor.dtype)))
 
     def apply(self, vector: Vector) -> None:
-        """Apply the result of an all-reduce.
+        """Take one optimizer step with the members' averaged vector, and update buffers, metrics and schedulers.
 
         Raises:
             SetupMismatchError: The members disagree on the learning rate or on which parameters are frozen.
+            UnsupportedLoopError: A step hook has modified parameters that no optimizer holds.
         """
         parts = self.layout.split(vector)
         self._check_agreement(parts)
@@ -240,12 +265,15 @@ class LoopModel:
             )
 
     def state(self) -> dict[str, Any]:
-        """Return all replicated state, without copying it."""
+        """Return the step count, parameters, buffers and the state of optimizers and schedulers, without copying."""
         tensors = [*self._masters, *self._buffers]
         return {"steps": self.steps, "tensors": tensors, "rule": self.rule.state()}
 
     def load_state(self, state: Mapping[str, Any]) -> None:
-        """Load a copy of another member's `state`. Raises InvalidStateError."""
+        """Load what `state` has returned on another member or before a restart.
+
+        Raises InvalidStateError for other shapes.
+        """
         tensors = self.state()["tensors"]
         if [each.shape for each in state["tensors"]] != [each.shape for each in tensors]:
             raise InvalidStateError("received the state of a model with other shapes")
@@ -256,11 +284,11 @@ class LoopModel:
         self.steps = state["steps"]
 
     def digest(self) -> bytes:
-        """Return the BLAKE3 digest of the parameters and buffers."""
+        """Return the BLAKE3 digest of the model's optimized parameters and its buffers."""
         return _digest([*self._masters, *self._buffers])
 
     def describe(self) -> dict[str, str]:
-        """Return what all members must agree on, whenever they join."""
+        """Return facts about the model and optimizers by name, such as shapes, which must match on all members."""
         shapes = [(tuple(each.shape), each.dtype) for each in (*self._parameters, *self._buffers)]
         return self.rule.describe() | {
             "shapes and types of the parameters and buffers": repr(shapes),
@@ -270,7 +298,10 @@ class LoopModel:
         }
 
     def describe_start(self) -> dict[str, str]:
-        """Return what the members that start a swarm must also agree on. Later ones download it."""
+        """Return facts about the initial state by name, such as the optimizers' moments, which all founders must share.
+
+        Members that join later need not match them, because they download the state.
+        """
         moments = [each.state_dict()["state"] for each in self.rule.optimizers]
         extra = [each.state_dict() for each in self.rule.extra_state]
         facts = {

@@ -1,6 +1,7 @@
-"""The background thread of a `Swarm`, which runs its peer, the all-reduce and the checkpoints.
+"""The background thread of a `Swarm`, which runs its peer and the all-reduce.
 
-A checkpoint holds the full training state on disk, so that training resumes even if all members stop at once.
+It also compares this member's setup with the others', so that a difference becomes an error that names it. And it saves
+the full training state on disk, so that training resumes even if all members stop at once.
 """
 
 import asyncio
@@ -45,7 +46,14 @@ _SHOWN = 200
 
 
 class MemberSetup(msgspec.Struct, frozen=True):
-    """Descriptions by name. All members must agree on `shared`, and those that start a swarm on `initial` too."""
+    """A description of one member's job, model, optimizer and data, which members exchange to detect differences.
+
+    Attributes:
+        shared: The facts that all members must agree on, by name.
+        initial: The further facts that the members which found a swarm must agree on.
+        created_at: When the member started, in nanoseconds. Of two that differ, the later one raises the error.
+        in_swarm: Whether the member is already training in a swarm.
+    """
 
     shared: dict[str, str]
     initial: dict[str, str]
@@ -53,11 +61,11 @@ class MemberSetup(msgspec.Struct, frozen=True):
     in_swarm: bool = False
 
     def swarm_id(self, secret: bytes) -> bytes:
-        """Return an identifier that keeps members with other setups out, even if they have not noticed yet."""
+        """Return the swarm's ID: a hash of the run's `secret` and this setup, so that differing members never mix."""
         return hashlib.sha256(secret + msgspec.json.encode(self.shared, order="sorted")).digest()
 
     def check(self, theirs: "MemberSetup", owner: str) -> None:
-        """Raise SetupMismatchError, with the names of the differences, unless `theirs` agrees."""
+        """Raise SetupMismatchError, naming each difference, unless the setup of the peer `owner` matches this one."""
         here, there = (each.shared if theirs.in_swarm else each.shared | each.initial for each in (self, theirs))
         names = [name for name in here | there if here.get(name) != there.get(name)]
         if names:
@@ -69,7 +77,11 @@ class MemberSetup(msgspec.Struct, frozen=True):
 
 
 class SetupCheck:
-    """Answers with this member's `setup`, and asks the other holders of the `secret` for theirs until `in_swarm`."""
+    """Exchanges descriptions of the model, optimizer and data with a run's other members, and raises if they differ.
+
+    It answers the peers that know `secret` with this member's `setup`, and asks for theirs until `in_swarm` returns
+    True.
+    """
 
     def __init__(self, node: PeerNode, secret: bytes, setup: MemberSetup, in_swarm: Callable[[], bool]) -> None:
         self._node = node
@@ -79,6 +91,8 @@ class SetupCheck:
 
     @contextlib.contextmanager
     def serving(self) -> Iterator[None]:
+        """Return a context during which other members can find this one and ask for its setup."""
+
         async def answer(_peer: PeerId, _request: Message) -> Message:
             return Message(msgspec.json.encode(msgspec.structs.replace(self._setup, in_swarm=self._in_swarm())))
 
@@ -88,7 +102,10 @@ class SetupCheck:
             yield
 
     async def compare(self) -> None:
-        """Raise SetupMismatchError if a peer that is in a swarm, or was there first, has another setup."""
+        """Ask the run's other peers for their setups once, and raise SetupMismatchError if this member's differs.
+
+        Only a peer that is already in a swarm, or was started earlier, counts.
+        """
         async with asyncio.TaskGroup() as tasks:
             answers = {peer: tasks.create_task(self._ask(peer)) for peer in await self._rendezvous.find()}
         for peer, answer in answers.items():
@@ -99,7 +116,10 @@ class SetupCheck:
                 self._setup.check(theirs, peer)
 
     async def watch(self) -> None:
-        """Repeat `compare` until this member is in a swarm."""
+        """Compare setups with the other peers every second until this member is in a swarm.
+
+        Raises SetupMismatchError.
+        """
         while not self._in_swarm():
             await asyncio.sleep(POLL_SECONDS)
             await self.compare()
@@ -123,13 +143,16 @@ _DIGEST = 32
 
 
 class LocalCheckpoint:
-    """An atomically replaced file with the all-reduce's resumable state, followed by its BLAKE3 digest."""
+    """The file from which a `Swarm` member resumes after a restart: its training state, followed by a BLAKE3 digest.
+
+    The file is replaced atomically.
+    """
 
     def __init__(self, file: Path) -> None:
         self._file = file
 
     def read(self) -> Buffer | None:
-        """Return the saved state as a writable buffer, or None if it is missing or corrupt."""
+        """Return the saved training state as a writable buffer, or None if the file is missing or corrupt."""
         try:
             data = np.fromfile(self._file, np.uint8)
         except FileNotFoundError:
@@ -141,7 +164,10 @@ class LocalCheckpoint:
         return content
 
     async def save(self, collective: Collective) -> int:
-        """Save the latest state and return its size in bytes. Failures are only logged, so that training continues."""
+        """Write the all-reduce's latest training state to the file, and return its size in bytes.
+
+        A failure is only logged, so that training continues.
+        """
         size = 0
         try:
             payload = await collective.checkpoint()
@@ -168,10 +194,16 @@ MAX_CHECKPOINT_BYTES_PER_SECOND = 20 * 1024**2  # limits disk traffic: larger st
 
 
 class NetworkThread:
-    """Call its methods from other threads. The arguments are those of `Swarm.join`; `address` is set by `start`.
+    """The background thread that runs a `Swarm` member's networking and all-reduce.
+
+    Call its methods from other threads.
+
+    The arguments are those of `Swarm.join`.
 
     Attributes:
+        address: The member's multiaddr, once `start` has returned.
         senders: The peers whose initial parameters this member prefers: its bootstrap peers, or else itself.
+        absent_are_gone: Set it to continue without a majority; see `Swarm.take_over`. Each step clears it.
     """
 
     def __init__(self, job: SwarmJob, listen: str, folder: Path | None) -> None:
@@ -199,23 +231,26 @@ class NetworkThread:
         self._thread = threading.Thread(target=self._run, name="swarm", daemon=True)
 
     def start(self) -> None:
-        """Start the peer. Raises DirectoryBusyError or PortUnavailableError."""
+        """Start the thread, and wait until its peer is listening. Raises DirectoryBusyError or PortUnavailableError."""
         self._thread.start()
         self._started.result(START_TIMEOUT_SECONDS)
 
     def train(self, workload: LoopWorkload, setup: MemberSetup) -> None:
-        """Form or join the swarm."""
+        """Tell the thread to found or join the swarm, and to run the all-reduce for `workload`. This does not block."""
         self._ready.set_result((workload, setup))
 
     def leave(self) -> None:
+        """Tell the thread to leave the swarm and to end. This does not block."""
         self._leaving.set_result(None)
 
     def join(self) -> None:
+        """Wait until the thread has ended."""
         while self._thread.is_alive():
+            # A wait without a timeout could not be interrupted by Ctrl+C on every platform.
             self._thread.join(WAKE_SECONDS)
 
     def raise_if_failed(self) -> None:
-        """Raise the error that has ended the thread, if there is one."""
+        """Raise the error that has ended the networking thread in the caller's thread, if there is one."""
         if self._ended.done():
             self._ended.result()
 
@@ -291,6 +326,7 @@ class NetworkThread:
         if state is None:
             await check.compare()
         running = asyncio.create_task(collective.run(self._until, checkpoint=state))
+        # The checkpoint is as large as the whole training state, and this frame lives until training ends.
         del state
         watching = asyncio.create_task(_watch(check, collective, checkpoint))
         ends: list[asyncio.Future[None]] = [running, watching, asyncio.wrap_future(self._leaving)]

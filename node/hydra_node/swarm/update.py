@@ -1,6 +1,7 @@
-"""How a user's loop applies a gradient: its optimizers and schedulers, and the state that goes with them.
+"""How a user's loop applies a gradient: its optimizers and schedulers, and the serialization of their state.
 
-State dicts are serialized without pickle: tensors as safetensors, and the rest as tagged JSON.
+State dicts come from other machines, so they are serialized without pickle: tensors as safetensors, and the rest as
+tagged JSON.
 """
 
 import json
@@ -30,7 +31,7 @@ _LOCAL_OPTIONS = frozenset({"param_names", "foreach", "fused", "capturable"})  #
 
 
 class Stateful(Protocol):
-    """An object with PyTorch's interface for checkpoints."""
+    """An object with PyTorch's `state_dict` and `load_state_dict` methods, such as a module or an optimizer."""
 
     def state_dict(self) -> Mapping[str, Any]: ...
     def load_state_dict(self, state: Any, /) -> object: ...
@@ -38,7 +39,10 @@ class Stateful(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class UpdateRule:
-    """The arguments of `Swarm.step` that never change."""
+    """How a user's loop turns a gradient into new weights: its optimizers, schedulers, GradScaler and clipping.
+
+    These are the arguments of `Swarm.step` that must be the same in every call.
+    """
 
     optimizers: tuple[Optimizer, ...]
     schedulers: tuple[LRScheduler, ...] = ()
@@ -48,15 +52,20 @@ class UpdateRule:
 
     @property
     def parameters(self) -> list[Tensor]:
+        """All parameters that the optimizers hold, in the order of the optimizers and their groups."""
         return [each for optimizer in self.optimizers for each in _parameters(optimizer)]
 
     @property
     def learning_rate(self) -> float:
-        """The sum of the learning rates of all parameter groups."""
+        """The sum of the learning rates of all parameter groups, by which members notice differing schedules."""
         return sum(float(group.get("lr") or 0) for group in self._groups)
 
     def step_optimizers(self) -> dict[str, float]:
-        """Unscale, clip and apply the parameters' gradients. Return the metric `grad_norm` if they are clipped."""
+        """Unscale and clip the parameters' gradients, and step each optimizer that has any.
+
+        Returns:
+            The metric `grad_norm` if `max_grad_norm` is set, and otherwise an empty dictionary.
+        """
         metrics = {}
         active = [each for each in self.optimizers if any(p.grad is not None for p in _parameters(each))]
         for optimizer in active:
@@ -70,7 +79,10 @@ class UpdateRule:
         return metrics
 
     def step_schedulers(self, monitor: float) -> None:
-        """Advance by one step. ReduceLROnPlateau receives `monitor` instead, unless that is NaN."""
+        """Step each learning rate scheduler once.
+
+        A ReduceLROnPlateau gets the metric `monitor`, and is skipped if it is NaN.
+        """
         for scheduler in self.schedulers:
             vars(getattr(scheduler, "optimizer", scheduler))["_opt_called"] = True  # or it warns of a skipped step
             if not isinstance(scheduler, ReduceLROnPlateau):
@@ -79,10 +91,11 @@ class UpdateRule:
                 scheduler.step(monitor)
 
     def state(self) -> list[Any]:
-        """Return the state dicts of all parts, without copying them."""
+        """Return the state dicts of the optimizers, schedulers, extra state and scaler, without copying them."""
         return [each.state_dict() for each in self._stateful]
 
     def load_state(self, states: list[Any]) -> None:
+        """Load the state dicts that `state` has returned, possibly on another machine."""
         for each, state in zip(self._stateful, states, strict=True):
             if isinstance(each, Optimizer):
                 _load_optimizer(each, state)
@@ -90,7 +103,7 @@ class UpdateRule:
                 each.load_state_dict(state)
 
     def describe(self) -> dict[str, str]:
-        """Return what all members must agree on, whenever they join."""
+        """Return facts about the optimizers and schedulers by name, such as types, which all members must share."""
         return {
             "extra_state": repr([type(each).__name__ for each in self.extra_state]),
             "optimizer": repr([(type(each).__name__, _settings(each.defaults)) for each in self.optimizers]),
@@ -101,12 +114,15 @@ class UpdateRule:
         }
 
     def settings(self) -> str:
-        """Describe the current hyperparameters and the schedulers' positions, which only a step may change."""
+        """Return the optimizers' current hyperparameters and the schedulers' positions as text, to notice changes."""
         positions = [getattr(each, "last_epoch", None) for each in self.schedulers]
         return repr(([_settings(group) for group in self._groups], positions))
 
     def check_supported(self, job: SwarmJob) -> None:
-        """Raise UnsupportedLoopError unless the members of `job` can replicate this rule."""
+        """Raise UnsupportedLoopError for what a swarm cannot run: LBFGS, other data types, or an advanced scheduler.
+
+        Parameters must be float32, bfloat16 or float16, and no scheduler may be past the `start_step` of `job`.
+        """
         for each in self.parameters:
             if each.dtype not in (torch.float32, torch.bfloat16, torch.float16):
                 raise UnsupportedLoopError(f"a parameter is {each.dtype}", expected="float32, bfloat16 or float16")
@@ -159,7 +175,11 @@ _CONTAINERS: dict[str, Callable[[list[Any]], Any]] = {
 
 
 def dump_state(state: object) -> memoryview:
-    """Copy tensors, numbers, strings and containers of them into one buffer. Raises UnsupportedLoopError."""
+    """Serialize tensors, numbers, strings and nested containers of them into one buffer, without pickle.
+
+    Raises:
+        UnsupportedLoopError: The state holds an object of another type.
+    """
     arrays: Tensors = {}
 
     def encode(value: Any) -> Any:
@@ -186,7 +206,7 @@ def dump_state(state: object) -> memoryview:
 
 
 def load_state(data: bytes | memoryview) -> Any:
-    """Invert `dump_state`. Raises InvalidStateError."""
+    """Decode the tensors and containers that `dump_state` has serialized. Raises InvalidStateError for invalid data."""
 
     def decode(node: dict[str, list[Any]]) -> Any:
         ((kind, content),) = node.items()

@@ -38,7 +38,12 @@ BROADCAST_RANGES: Ranges = ((0, 1),)  # assigned in step 0 to the member that br
 
 
 class LocalBatch:
-    """This member's part of a global batch: the `positions` of its samples, and the `future` for its contribution."""
+    """This member's share of one training step, which the all-reduce's thread hands to the user's training thread.
+
+    Attributes:
+        positions: The positions of its samples in the order of training.
+        future: Receives the gradient, through `submit`.
+    """
 
     def __init__(self, positions: Indices) -> None:
         self.positions = positions
@@ -46,10 +51,14 @@ class LocalBatch:
         self._started_at = time.perf_counter()
 
     def start_timer(self) -> None:
+        """Start measuring the compute time that is reported for this batch, from which later batch sizes are chosen."""
         self._started_at = time.perf_counter()
 
     def submit(self, vector: Vector, *, declined: bool = False) -> None:
-        """Pass the contribution to the all-reduce, unless that has one or has stopped waiting for it."""
+        """Hand the batch's gradient `vector` to the all-reduce, unless that already has one or has stopped waiting.
+
+        A `declined` batch counts as zero samples, so that other members compute them instead.
+        """
         samples = 0 if declined else len(self.positions)
         if not self.future.done() and self.future.set_running_or_notify_cancel():
             telemetry = Telemetry(samples, time.perf_counter() - self._started_at)
@@ -57,7 +66,9 @@ class LocalBatch:
 
 
 class LoopWorkload:
-    """`Workload` for the `model` of the peer `me`, whose training thread calls `next_local_batch`.
+    """Connects a user's training loop to the all-reduce, by implementing `Workload` for the `model` of the peer `me`.
+
+    The training thread calls `next_local_batch`, and thereby also runs all calls that touch the model.
 
     Step 0 of the log broadcasts the parameters of the earliest of the `senders` that is a member, unless the codec is
     lossy. If a later step lacks a member's share, its result is held back and the next step supplies the rest, so that
@@ -82,7 +93,11 @@ class LoopWorkload:
     # Called from the training thread.
 
     def next_local_batch(self, until: Callable[[], bool] = lambda: False) -> LocalBatch | None:
-        """Run deferred calls until a local batch arrives; return None once `until()` holds or the all-reduce ends."""
+        """Block the training thread until the swarm assigns it samples, and meanwhile apply the swarm's steps.
+
+        Returns:
+            The samples to compute, or None once `until()` is true or the all-reduce has ended.
+        """
         while not self._ended and not until():
             try:
                 request = self._requests.get(timeout=WAKE_SECONDS)
@@ -97,7 +112,10 @@ class LoopWorkload:
         return None
 
     def decline_until_end(self, current: LocalBatch | None) -> None:
-        """Serve the swarm while leaving it: the others may still request this member's state, or wait for its share."""
+        """Keep serving the swarm while this member leaves it, and answer each assigned batch with zero samples.
+
+        The others may still request this member's state, or wait for its share. `current` is the batch in progress.
+        """
         local_batch = current or self.next_local_batch()
         while local_batch is not None:
             local_batch.submit(self._model.layout.zeros(), declined=True)
@@ -106,11 +124,12 @@ class LoopWorkload:
     # Called from the all-reduce's thread.
 
     def end(self) -> None:
-        """Signal that no more requests will follow."""
+        """Tell the training thread that the all-reduce has ended, so that it stops waiting for batches."""
         self._requests.put(None)
 
     @property
     def is_complete(self) -> bool:
+        """Whether the model has taken the job's last optimizer step."""
         return self.step > 0 and self._model.steps >= self._model.job.steps
 
     @property
@@ -208,6 +227,8 @@ class LoopWorkload:
             log.warning("step %d lacks samples: twice, their gradient was late or not finite", self._model.steps)
 
         vector = committed.vector
+        # A result that lacks some members' samples is held back until the next steps have supplied the rest of the
+        # batch.
         if self._missing or self._partial:
             samples, total = self._partial or (0, torch.from_numpy(self._model.layout.zeros()))
             samples += sum(record.samples)

@@ -1,4 +1,4 @@
-"""The Paxos acceptor, kept in isolation because safety depends on it."""
+"""The voting rules of a Paxos acceptor. They are kept apart, because the safety of the swarm's log depends on them."""
 
 from dataclasses import dataclass
 
@@ -7,15 +7,15 @@ from hydra_node.allreduce.core.record import Record
 
 NO_ATTEMPT = -1
 MAX_ATTEMPT_GAP = 2**32
-"""No slot sees this many attempts. A larger jump is an attack that tries to exhaust the attempt numbers."""
+"""The largest jump in Paxos ballot numbers that a member accepts. A larger one is an attack that would use them up."""
 
 
 @dataclass(slots=True)
 class Acceptor:
-    """One member's promises and votes at one height (Lamport, "Paxos Made Simple", 2001).
+    """One member's Paxos promises and votes for one position of the log (Lamport, "Paxos Made Simple", 2001).
 
-    An attempt is a Paxos ballot number. The acceptor rejects attempts below `promised`, votes for at most one record
-    per attempt, and reports its latest vote to every later proposer.
+    An *attempt* is a Paxos ballot number. The acceptor rejects attempts below `promised`, votes for at most one record
+    per attempt, and reports its latest vote (`voted`, cast in `voted_attempt`) to every later proposer.
     """
 
     promised: int = NO_ATTEMPT
@@ -23,18 +23,21 @@ class Acceptor:
     voted: Record | None = None
 
     def is_plausible(self, attempt: int) -> bool:
-        """Return whether `attempt` is within the allowed gap. Rejecting an attempt is always safe."""
+        """Return whether the Paxos ballot number `attempt` is not absurdly far above the promised one.
+
+        Rejecting a ballot is always safe.
+        """
         return attempt <= self.promised + MAX_ATTEMPT_GAP
 
     def promise(self, attempt: int) -> bool:
-        """Promise to reject attempts below `attempt`; return False if a higher one was already promised."""
+        """Promise to reject Paxos ballots below `attempt`. Return False if a higher one was already promised."""
         if attempt < self.promised:
             return False
         self.promised = attempt
         return True
 
     def vote(self, attempt: int, record: Record) -> bool:
-        """Vote for `record` in `attempt` if permitted, and return whether it was."""
+        """Vote for `record` in the Paxos ballot `attempt` if the rules permit it, and return whether they do."""
         # A later proposer relies on the votes that this member reported with its promise. One more vote in an older
         # attempt could commit a record that it never hears of, and it would then commit a second one.
         if attempt < self.promised:

@@ -1,9 +1,10 @@
-"""The Paxos proposer for one slot: plans and proposes steps and view changes, and replaces a failed leader.
+"""The Paxos proposer for one position of the log: it plans steps, proposes records, and replaces a failed leader.
 
-Attempt a belongs to member a mod n of the view. Attempt 0 is the leader's and skips phase 1, since no earlier vote can
-exist. Later attempts first collect promises from a quorum and re-propose the latest value that may have been chosen.
+An *attempt* is a Paxos ballot. Attempt a belongs to member a mod n of the view, the ordered list of members. Attempt 0
+is the leader's and skips phase 1, since no earlier vote can exist. Later attempts first collect promises from a quorum
+and re-propose the latest value that may have been chosen.
 
-The proposer also settles *disputes* over contributions that shard owners omit or reject. An owner's report does not
+The proposer also settles *disputes* over gradients that the owners of shards omit or reject. An owner's report does not
 show whether the contributor withheld its shard or the owner discarded it. So the leader asks the contributor for the
 whole vector, and relays the right shard to each owner whose receipt disagrees with that copy. An owner that still
 disagrees is at fault, and the attempt is repeated without it.
@@ -46,23 +47,30 @@ from hydra_node.allreduce.tensor.vectors import NORM_SLACK
 from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
 
 MAX_DISPUTES = 4
-"""Vectors that the leader fetches per attempt."""
+"""The most whole gradients that the leader fetches in one attempt, to check claims that they did not arrive."""
 MAX_UNPROVEN_RETRIES = 2
-"""How often a step is retried without the owners that needed relays while other contributions were left unchecked."""
+"""How often a step is retried without members that are only suspected of omitting gradients from their reports."""
 
 
 class ProposalDelay(NamedTuple):
-    """Do not propose before `until`. At that time, retry without the `owners`, if there are any."""
+    """Tells the leader not to propose a step before the time `until`, because a disputed gradient is being checked.
+
+    If the dispute is unresolved by then, the leader retries the step without letting the `owners` sum any slice.
+    """
 
     until: float
     owners: tuple[str, ...] = ()
 
 
 class Disputes:
-    """The disputes of one attempt. All open at once; each of their two transfers may take `CollectiveOptions.grace`.
+    """The leader's checks of gradients that other members claim not to have received, during one attempt at a step.
+
+    Trainers are paid for the gradients that count, so a member that sums a slice could harm a rival by denying that its
+    slice arrived. The leader therefore fetches such a gradient and relays the slice itself. All checks run at once, and
+    each of their two transfers may take `CollectiveOptions.grace`.
 
     Attributes:
-        suspects: Owners that may have used up the checks with omissions that they then withdrew, to hide others.
+        suspects: Members that may have used up the checks with omissions that they then withdrew, to hide others.
     """
 
     def __init__(self, slot: Slot, current: Reduction) -> None:
@@ -77,7 +85,11 @@ class Disputes:
         self._copies: dict[str, BufferedContribution] = {}
 
     def drive(self, draft: StepRecord, now: float) -> ProposalDelay | None:
-        """Check the members that `draft` would leave unpaid; return None once nothing is left to wait for."""
+        """Advance the checks of the members whose gradients the leader's `draft` of the step's record leaves out.
+
+        Returns:
+            How long the leader must still wait, or None if it may propose the record.
+        """
         context = self._context
         current = self._reduction
         omitted = [
@@ -90,6 +102,7 @@ class Disputes:
         computed = [peer for peer in omitted if peer in current.reports and current.reports[peer].telemetry is not None]
         # The order changes with every step, so that an owner's accomplices cannot always take all places.
         for peer in sorted(computed, key=lambda peer: blake3(draft.previous_digest + peer.encode()).digest()):
+            # Each check costs the leader a whole vector, so only a few are made per attempt.
             if self._is_open and peer not in self._requested_at and len(self._requested_at) < MAX_DISPUTES:
                 self._requested_at[peer] = now
                 self._request(peer)
@@ -104,7 +117,7 @@ class Disputes:
         return min((each for each in delays if each is not None and (each.owners or now < each.until)), default=None)
 
     def repeat_requests(self) -> None:
-        """Ask again for the vectors that have not arrived. A contributor sends no slice twice for it."""
+        """Ask again for the disputed gradients that have not arrived. A contributor sends no slice twice for that."""
         for peer in sorted(self._requested_at.keys() - self._copies.keys()):
             self._request(peer)
 
@@ -164,12 +177,20 @@ def _agree(reported: ShardReceipt, expected: ShardReceipt) -> bool:
 T = TypeVar("T")
 
 MAX_ATTEMPT_JUMP = MAX_ATTEMPT_GAP // 16
-"""The largest increase of the attempt number. An acceptor that missed some attempts still finds the next plausible."""
+"""The largest increase of the Paxos ballot number at once. A member that missed some ballots still accepts the next."""
 
 
 @dataclass(slots=True)
 class Proposal:
-    """One attempt by this member, with the `plan` and `record` broadcast in it, and a `draft` of the record."""
+    """A proposer's state in one Paxos ballot (`attempt`), which began at the time `started`.
+
+    Attributes:
+        promises: The answers to its `Prepare` message, by peer ID.
+        plan: The assignment of samples and slices that it has sent, if it has planned a step.
+        record: The record that it has proposed, if any.
+        draft: The step's record as it follows from the members' reports so far.
+        disputes: The checks of the gradients that the draft leaves out.
+    """
 
     attempt: int
     started: float
@@ -181,9 +202,14 @@ class Proposal:
 
 
 class Proposer:
-    """A member's Paxos proposer.
+    """A member's Paxos proposer for the next log entry: it plans a training step or proposes a change of members.
 
-    It is active only while all members of lower `rank` in the view are due for removal.
+    Every member has one, but it acts only while all members before it in the view (the ordered list of members) are
+    down, leaving or faulty. Normally, only the leader's proposer acts.
+
+    Attributes:
+        rank: This member's index in the view.
+        wake_at: The time at which `drive` must be called again.
     """
 
     def __init__(self, slot: Slot) -> None:
@@ -203,7 +229,7 @@ class Proposer:
         self._planned: Mapping[str, Ranges] | None = None
 
     def receive(self, sender: str, message: Promise | Report, now: float) -> None:
-        """Handle a member's response to this member's attempt."""
+        """Store a member's Paxos promise, or its report of received gradient slices, for the current attempt."""
         proposal = self.proposal
         # A promise for an earlier attempt says nothing about the votes that its sender has cast since.
         if proposal is None or message.attempt != proposal.attempt:
@@ -216,7 +242,7 @@ class Proposer:
             proposal.draft = None
 
     def resend(self, peer: str, request: Resend) -> None:
-        """Retransmit this attempt's plan and proposal to a member that has lost them."""
+        """Send the current attempt's plan and proposed record again to a member that has lost them."""
         proposal = self.proposal
         if proposal is None or request.attempt != proposal.attempt or peer in self._answered:
             return
@@ -227,9 +253,9 @@ class Proposer:
             self.context.send((peer,), Accept(**self.slot.fence(proposal.attempt), record=proposal.record))
 
     def on_status(self, peer: str, status: Status) -> None:
-        """Have an owner repeat a lost report, and outbid a member's promised attempt if it is higher.
+        """React to a member's heartbeat: have it repeat a lost report, and outbid a higher ballot that it has promised.
 
-        Each peer can force the latter only once: it may be lying, and a quorum without it need not wait.
+        Each peer can force a higher ballot only once: it may be lying, and a quorum without it need not wait.
         """
         attempt = status.promised
         current = self.slot.reduction
@@ -242,18 +268,22 @@ class Proposer:
             self._outbid = self._clamp_attempt(attempt)
 
     def abandon(self) -> None:
-        """Abandon the current attempt; the next one uses a higher number."""
+        """Give up the current Paxos ballot. The next one uses a higher number."""
         if self.proposal is not None:
             self._outbid = max(self._outbid, self.proposal.attempt)
             self.proposal = None
 
     def planned(self, step: int, ranges: Mapping[str, Ranges], now: float) -> None:
+        """Store the sample `ranges` that the workload has assigned to each member for `step`, and start its timer."""
         if step == self.slot.log.step:
             self.context.timer = ContributionTimer(step, now)
             self._planned = {peer: ranges.get(peer, ()) for peer in self.view.members}
 
     def drive(self, now: float) -> None:
-        """Take the next step as a leader: begin an attempt, choose its value, or see the proposal through."""
+        """Do whatever the leader can do now: begin a Paxos ballot, plan or propose a record, or retry after a timeout.
+
+        It does nothing unless this member is the first usable one in the view, and a majority is alive.
+        """
         self.wake_at = math.inf
         if not self._is_leader() or self._count_alive() < self.view.majority:
             return
@@ -270,7 +300,10 @@ class Proposer:
             self._retry_at(proposal.started + self.context.options.min_timeout, now, ())
 
     def on_heartbeat(self) -> None:
-        """Retransmit `Prepare` to the members that have not promised. They ask for other lost messages themselves."""
+        """Repeat the requests that are still unanswered: for Paxos promises, and for disputed gradients.
+
+        Members ask for other lost messages themselves.
+        """
         self._answered.clear()
         proposal = self.proposal
         if proposal is None or not self._is_leader():
@@ -458,6 +491,7 @@ class Proposer:
             return
         participants = tuple(peer for peer in self.view.members if peer not in context.down)
         candidates = tuple(peer for peer in participants if peer not in self._late)
+        # If every participant has been late, somebody must own the shards all the same.
         if not candidates:
             self._late.clear()
         shards = context.speeds.assign(candidates or participants, len(self.view.members))
@@ -573,11 +607,14 @@ class Proposer:
 
 
 def build_record(context: Context, current: Reduction, log: Log) -> StepRecord | None:
-    """Choose the step's contributors, weights and clip factors; return None if the size or state is unknown.
+    """Draft a step's log record on the leader: choose whose gradients count, and how far each is clipped.
 
-    Each owner sees only one shard of a contribution, so the leader compares their receipts to judge the whole. It is
-    included if it reached all its owners with the same digest, is finite, has the common size and was computed from
-    the common state.
+    Each member that sums a slice sees only that slice of a gradient, so the leader compares their receipts to judge the
+    whole. A gradient counts if it reached all of them with the same digest, is finite, has the common size and was
+    computed from the common training state.
+
+    Returns:
+        The record without its result, or None while the vector's size or the training state is unknown.
     """
     arrived, rejected = _arrived(current, log.view)
     if context.policy.trusts_state_of_peers:

@@ -43,18 +43,24 @@ MAX_BALLOTS = 64  # votes kept per sender
 
 MAX_MESSAGES = 32
 MAX_VECTORS = 2
-"""The most vectors buffered per sender. Further ones are dropped, and retransmitted when they are due."""
+"""The most vectors that `EarlyMessages` keeps per sender. Further ones are dropped, and resent when they are due."""
 
 
 class EarlyMessages:
-    """A buffer in which each member has its own quota, and all other peers share one."""
+    """A bounded buffer for consensus messages that arrive before the log position or attempt that they belong to.
+
+    Each member has its own quota, and all other peers share one.
+    """
 
     def __init__(self) -> None:
         self._messages: list[tuple[str, msg.Fenced]] = []
         self._counts: Counter[tuple[str, bool]] = Counter()
 
     def add(self, sender: str, message: msg.Fenced, members: Collection[str]) -> None:
-        """Keep a message, unless its sender has used up its quota."""
+        """Keep a message for later, unless its sender has used up its quota.
+
+        Only `members` have quotas of their own.
+        """
         is_vector = isinstance(message, msg.VectorMessage)
         # A flood must not displace the messages of others. Identities cost nothing, so strangers share one quota.
         account = (sender if sender in members else "", is_vector)
@@ -70,12 +76,12 @@ class EarlyMessages:
         return messages
 
     def forget(self, peer: str) -> None:
-        """Discard the messages of `peer`."""
+        """Discard all buffered messages that `peer` has sent."""
         self._messages = [each for each in self._messages if each[0] != peer]
 
 
 class RemovalReason(StrEnum):
-    """Why a view removes a member."""
+    """Why a member is removed from the swarm. The value is stored in the log record of the change."""
 
     BANNED = "banned"
     DOWN = "gone"
@@ -84,14 +90,18 @@ class RemovalReason(StrEnum):
 
 
 class ProposedRecord(NamedTuple):
-    """What a member is asked to vote for."""
+    """A log record that a member is asked to vote for, and the Paxos ballot (`attempt`) in which it was proposed."""
 
     attempt: int
     record: Record
 
 
 class Slot:
-    """One member's state for one slot, which lives until its entry is committed. Start reading at `drive`."""
+    """One member's part in deciding the next entry of the swarm's log. It lives until that entry is committed.
+
+    For a training step, the member sends its gradient, sums its slice of the others' gradients, collects the result and
+    votes. For a change of members, it only votes. Start reading at `drive`.
+    """
 
     def __init__(self, context: Context, log: Log) -> None:
         self.context = context
@@ -110,9 +120,12 @@ class Slot:
         self._deferred_prepare: tuple[str, msg.Prepare] | None = None
 
     def drive(self, now: float) -> Entry | None:
-        """Take this member through one step, as far as the messages so far allow. Return the entry once committed.
+        """Take this member through one training step, as far as the messages so far allow.
 
         It is called after every event, so each stage does nothing if it is done or still lacks its input.
+
+        Returns:
+            The log entry once a majority has voted for it, and None until then.
         """
         self.wake_at = math.inf
         self._handle_deferred_prepare()
@@ -142,7 +155,7 @@ class Slot:
         return self._committed()
 
     def should_remove(self, peer: str) -> bool:
-        """Return whether `peer` should be excluded from the next view."""
+        """Return whether `peer` should be removed from the swarm, because it is down, leaving, banned or faulty."""
         context = self.context
         is_going = peer in context.down or peer in context.leaving
         return is_going or peer in self.faulty_proposers or context.is_banned(peer)
@@ -150,7 +163,7 @@ class Slot:
     # message handlers
 
     def receive(self, sender: str, message: msg.Fenced, now: float) -> None:
-        """Handle a member's message for this height and view, dropping those of stale attempts."""
+        """Handle a member's consensus message for this log position. Messages of outdated attempts are dropped."""
         match message:
             # Votes and values are never stale: a majority in an old attempt has committed its record, whatever this
             # member has promised since.
@@ -174,7 +187,10 @@ class Slot:
                 self._on_contribution_request(sender, message, now)
 
     def reset(self) -> None:
-        """Discard the all-reduce state, which retransmission rebuilds. Promises and votes are preserved."""
+        """Discard the gradient data and the proposal, which retransmission rebuilds.
+
+        Paxos promises and votes are kept.
+        """
         self.reduction = self.proposal = None
         self._early.drain()
 
@@ -250,7 +266,7 @@ class Slot:
             self._send_shards(signed, sender, unsent)
 
     def on_relayed_shard(self, sender: str, shard: msg.Shard) -> None:
-        """Report again after the leader has supplied a shard that this owner lacked or had rejected."""
+        """Store a gradient slice that the leader has relayed to this member, and send the leader a new report."""
         if sender == self.view.leader and self.reduction is not None and self.reduction.accept_relayed(shard):
             self._report(self.reduction)
 
@@ -405,7 +421,7 @@ class Slot:
             self.context.actions.append(work)
 
     def summed(self, work: Sum, total: VectorSlice) -> None:
-        """Distribute this member's reduced shard."""
+        """Sign the slice of the result that this member has summed and send it to all others, unless it is outdated."""
         current = self.reduction
         me = self.context.me
         # The sum ran in another thread. Meanwhile a retry may have moved the shards.
@@ -496,9 +512,10 @@ class Slot:
             self._distrust(self.view.proposer(attempt), "it starts from another state")
 
     def outvoted_by(self) -> tuple[str, ...]:
-        """Return the voters for a step from a different state, if they make up at least half of the view.
+        """Return the members that voted for a step from another training state, if they are at least half of the swarm.
 
-        They need this member's vote, so it must adopt their state. Fewer could be lying; more commit without it.
+        They need this member's vote, so it must download their state. Fewer could be lying, and more commit without it.
+        Members that do not trust each other never yield, so for them the result is empty.
         """
         if self.proposal is None or not self.context.policy.trusts_state_of_peers:
             return ()
@@ -509,7 +526,10 @@ class Slot:
         return voters if 2 * len(voters) >= len(self.view.members) else ()
 
     def find_equivocating_owners(self, now: float) -> list[str]:
-        """Return the owners that split this attempt's votes by signing different sums; fetch the proof if needed."""
+        """Return the members that have split the vote by signing different sums of their slice for different voters.
+
+        If votes name a record that this member does not have, that record is requested, since it may be the proof.
+        """
         current = self.reduction
         if current is None or current.record is None or not current.is_assembled:
             return []
@@ -544,7 +564,7 @@ class Slot:
     # retransmission
 
     def resend_shards(self, now: float) -> None:
-        """Resend the shards that are unacknowledged after twice the time that this member's link should need."""
+        """Resend the slices of this member's gradient whose receivers have not acknowledged them in time."""
         current = self.reduction
         signed = self.context.contribution
         options = self.context.options
@@ -557,7 +577,7 @@ class Slot:
             self._send_shards(signed, owner, due)
 
     def request_lost(self, peer: str, status: msg.Status) -> None:
-        """Ask a proposer for the plan or proposal that it sent before this heartbeat, unless they have arrived."""
+        """Ask a proposer again for a plan or record that its heartbeat `status` mentions, but that never came."""
         attempt = max(status.planned, status.proposed)
         if attempt < 0 or peer != self.view.proposer(attempt) or self._is_stale(attempt):
             return
@@ -568,7 +588,7 @@ class Slot:
             self.context.send((peer,), msg.Resend(**self.fence(attempt), plan=lost_plan))
 
     def retransmit(self, peer: str, status: msg.Status, now: float) -> None:
-        """Resend the data that a member at the same height reports missing."""
+        """Resend the result slices that a member's heartbeat `status` reports missing, and the latest own vote."""
         current = self.reduction
         me = self.context.me
         # The offsets of early parts are unknown until the proposal arrives.
@@ -594,7 +614,7 @@ class Slot:
             self.context.needs_repair = True
 
     def fence(self, attempt: int) -> dict[str, int]:
-        """Return the fields that tie a message to this slot and to one attempt."""
+        """Return the `height`, `view` and `attempt` fields that tie a message to this slot and Paxos ballot."""
         return {"height": self.log.height, "view": self.view.number, "attempt": attempt}
 
     def _ballot(self, attempt: int, digest: bytes) -> bytes:

@@ -1,4 +1,7 @@
-"""Commit proofs: a quorum's signed votes, which show a peer that did not vote that a record is committed."""
+"""Signing keys and commit proofs.
+
+A proof holds a majority's signed votes, and shows anybody that a record is committed.
+"""
 
 from typing import Protocol
 
@@ -14,10 +17,11 @@ _encoder = msgspec.msgpack.Encoder(order="deterministic")
 
 
 DOMAIN = "hydra-collective/1"
+"""The label under which all signatures of the all-reduce are made, so that none is valid in another protocol."""
 
 
 class SigningKeys(Protocol):
-    """Signs as this peer and verifies other peers' signatures."""
+    """The signature scheme of the all-reduce: it signs as this peer, and verifies other peers' signatures."""
 
     def sign(self, message: bytes) -> bytes:
         """Return this peer's signature of `message`."""
@@ -27,7 +31,7 @@ class SigningKeys(Protocol):
 
 
 class IdentityKeys:
-    """`SigningKeys` backed by a peer's Ed25519 identity."""
+    """Signs and verifies the all-reduce's messages with the Ed25519 keys behind the peer IDs. See `SigningKeys`."""
 
     def __init__(self, identity: Identity) -> None:
         self._identity = identity
@@ -40,9 +44,14 @@ class IdentityKeys:
 
 
 class CommitProof(msgspec.Struct, frozen=True):
-    """Signatures of a quorum of a view over one record in one attempt.
+    """The signed votes of a majority of a swarm's members, which prove that a log record is committed.
 
-    `attempt` is the attempt of the votes. A record re-proposed by a later proposer keeps its original attempt.
+    Attributes:
+        digest: The record's digest.
+        height: The record's index in the log.
+        view: The number of the membership list whose members voted.
+        attempt: The Paxos ballot of the votes. A record that was proposed again names its original, earlier one.
+        votes: Each voter's signature of the `ballot`, by peer ID.
     """
 
     digest: bytes
@@ -53,21 +62,28 @@ class CommitProof(msgspec.Struct, frozen=True):
 
 
 def ballot(swarm: bytes, view: int, height: int, attempt: int, digest: bytes) -> bytes:
-    """Return the bytes a voter signs. Two signed ballots that differ only in `digest` prove a double vote."""
+    """Return the bytes that a member signs to vote for the log record with `digest`.
+
+    Two signed ballots that differ only in `digest` prove a double vote.
+    """
     return _encoder.encode(("hydra-vote/1", swarm, view, height, attempt, digest))
 
 
 def founding_ballot(record: ViewRecord) -> bytes:
-    """Return the ballot of a genesis or takeover record, which is signed in its own attempt."""
+    """Return the bytes to sign for a record that founds a swarm, or restarts it after it has lost its majority.
+
+    Such a record is signed in the attempt that it names itself.
+    """
     return ballot(record.swarm, record.view, record.height, record.attempt, record_digest(record))
 
 
 def check(
     proof: CommitProof, record: Record, view: MembershipView, keys: SigningKeys, policy: MembershipPolicy
 ) -> None:
-    """Raise InvalidCommitProofError unless a majority of `view` signed `record`.
+    """Raise InvalidCommitProofError unless `proof` shows that a majority of the members in `view` voted for `record`.
 
-    The `policy` may make two exceptions: that all members sign the genesis, and that only the founder signs a takeover.
+    The `policy` may make two exceptions: all members must sign the log's first record, and one member alone may sign
+    the record with which it restarts a swarm that has lost its majority.
     """
     wanted = record_digest(record)
     if (proof.digest, proof.height, proof.view) != (wanted, record.height, record.view):
@@ -85,6 +101,7 @@ def check(
         raise InvalidCommitProofError(f"commit proof is for view {record.view}", expected=f"view {view.number}")
     message = ballot(record.swarm, record.view, record.height, proof.attempt, wanted)
     votes = proof.votes
+    # Counting over the voters, and not over the votes, ignores the signatures of peers outside the view.
     valid = sum(1 for peer in voters if peer in votes and keys.verify(peer, message, votes[peer]))
     if valid < needed:
         raise InvalidCommitProofError(

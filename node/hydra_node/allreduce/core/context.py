@@ -1,4 +1,4 @@
-"""State shared by the state machines of one member."""
+"""The state that the parts of one member's state machine share, and the bookkeeping of its own gradient."""
 
 import statistics
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -20,7 +20,7 @@ from hydra_node.batching.telemetry import Telemetry
 from hydra_node.errors import HydraError
 
 Owner = tuple[str, int | None]
-"""A peer and its incarnation."""
+"""The peer ID and the incarnation (which changes with each restart) of a member that receives gradient slices."""
 
 
 @dataclass(slots=True)
@@ -32,13 +32,17 @@ class _Transfer:
 
 
 class ShardUpload:
-    """The slices of one contribution that were sent to each owner. Resharding transfers only the remainder."""
+    """Tracks the upload of one gradient: which slices were sent to which members, and which they have acknowledged.
+
+    It decides what to resend and measures the upload's speed. If a retry assigns the slices differently, only the
+    elements that a member does not have yet are sent.
+    """
 
     def __init__(self) -> None:
         self._transfers: dict[Owner, dict[Range, _Transfer]] = {}
 
     def start(self, owner: Owner, shard: Range, now: float) -> list[Range]:
-        """Return the ranges of `shard` not yet sent to its owner, and mark them as sent."""
+        """Return the element ranges within `shard` that have not been sent to `owner` yet, and mark them as sent."""
         sent = self._transfers.setdefault(owner, {})
         if not sent:
             # Send even an empty shard: it carries the signed commitment.
@@ -54,7 +58,7 @@ class ShardUpload:
         return missing
 
     def acknowledge(self, owner: Owner, piece: Range, now: float) -> bool:
-        """Record a delivery and return whether it was the last one outstanding."""
+        """Record that `owner` has received the element range `piece`, and return whether the upload is now complete."""
         transfer = self._transfers.get(owner, {}).get(piece)
         if transfer is None or transfer.seconds is not None:
             return False
@@ -62,7 +66,10 @@ class ShardUpload:
         return all(each.seconds is not None for _, each in self._all())
 
     def overdue(self, owner: Owner, now: float, timeout: float, limit: float) -> list[Range]:
-        """Return the ranges to resend. Each retry doubles the `timeout`, up to `limit` seconds."""
+        """Return the element ranges that `owner` has not acknowledged within `timeout` seconds, for resending.
+
+        Each retry doubles the timeout, up to `limit` seconds.
+        """
         due = []
         for piece, transfer in self._transfers.get(owner, {}).items():
             if transfer.seconds is None and now >= transfer.sent_at + min(limit, timeout * 2**transfer.retries):
@@ -72,17 +79,25 @@ class ShardUpload:
         return due
 
     def measure(self, me: str, now: float, previous: float) -> tuple[float, int]:
-        """Return the seconds that the first attempt's shards took to be acknowledged, and their number of elements.
+        """Estimate how long the gradient took to upload, from the slices that were sent in the step's first attempt.
 
         The transfers share the uplink, so the duration of each gives an estimate for all. The lower median is used,
-        because an owner could delay its acknowledgments to make others look slow. An unacknowledged transfer gives
-        only a lower bound, which does not reduce the `previous` result.
+        because a receiver could delay its acknowledgments to make others look slow.
+
+        Args:
+            me: This member's peer ID. Slices that it sends to itself do not count.
+            now: The current time.
+            previous: The last estimate. An unacknowledged transfer gives only a lower bound, which does not reduce it.
+
+        Returns:
+            The seconds, and the number of vector elements that were sent in them.
         """
         first = min((transfer.started for _, transfer in self._all()), default=now)
         sent = [(size, transfer) for size, transfer in self._all(but=me) if size and transfer.started == first]
         total = sum(size for size, _ in sent)
         estimates = []
         for size, transfer in sent:
+            # Concurrent transfers advance equally fast. When this one ended, each other had sent at most as much as it.
             scale = total / sum(min(size, other) for other, _ in sent)
             done = transfer.seconds
             estimates.append(max(previous, scale * (now - first)) if done is None else scale * done)
@@ -96,7 +111,10 @@ class ShardUpload:
 
 @dataclass(frozen=True, slots=True)
 class SignedContribution:
-    """This member's signed contribution to a step. It outlives attempts and views, so no gradient is recomputed."""
+    """This member's gradient for one step, with its signature, its timings and the state of its upload.
+
+    It is kept across retries and changes of members, so that no gradient is computed twice.
+    """
 
     step: int
     ranges: Ranges
@@ -107,7 +125,12 @@ class SignedContribution:
 
 
 class ContributionTimer:
-    """Times one `step`, which was planned at `started`. Like the contributions, it outlives attempts and views."""
+    """The leader's own measurement of how long each member takes to compute its gradient for one `step`.
+
+    A member announces its gradient's digest as soon as it has one. It cannot announce early, because the time counts
+    only if the committed step contains that digest. These times affect the sizes of later batches, and nothing else.
+    The timer runs from `started`, when the step was planned, across retries and changes of members.
+    """
 
     def __init__(self, step: int, started: float) -> None:
         self._step = step
@@ -115,12 +138,12 @@ class ContributionTimer:
         self._announced: dict[str, tuple[bytes, float]] = {}  # the digest and the seconds, by peer
 
     def note(self, peer: str, digest: bytes, now: float) -> None:
-        """Note that a member has announced its contribution. Repeating that in a later attempt costs it no time."""
+        """Note that `peer` has finished the gradient with `digest`. Announcing the same one again costs it no time."""
         if peer not in self._announced or self._announced[peer][0] != digest:
             self._announced[peer] = digest, now - self._started
 
     def seconds(self, record: StepRecord) -> dict[str, float]:
-        """Return the times of the members that announced what they then contributed to this step."""
+        """Return each member's compute time by peer ID, if `record` contains the gradient that the member announced."""
         if record.step != self._step:
             return {}
         digests = dict(zip(record.contributors, record.contribution_digests, strict=True))
@@ -129,9 +152,10 @@ class ContributionTimer:
 
 @dataclass
 class Context:
-    """What the parts of a member share: its identity, what it knows of its peers and its workload, and its output.
+    """The mutable state that the parts of one all-reduce member share.
 
-    `Collective` explains the callbacks.
+    It holds the member's identity and settings, what it knows of its workload and its peers, its work on the current
+    step, and the actions that it has yet to output. `Collective` explains the callbacks.
     """
 
     me: str
@@ -176,7 +200,10 @@ class Context:
         self.contributions = ContributionBuffer(self.swarm, self.keys)
 
     def send(self, to: Iterable[str], message: Message) -> None:
-        """Send a message to some peers, which may include this one."""
+        """Queue a message for each of the peers `to`.
+
+        A message to this member itself is delivered without the network.
+        """
         for peer in to:
             if peer == self.me:
                 self.loopback.append(message)
@@ -184,29 +211,38 @@ class Context:
                 self.actions.append(Send(peer, message))
 
     def others(self, peers: Iterable[str]) -> tuple[str, ...]:
-        """Return `peers` without this one."""
+        """Return the peer IDs in `peers`, without this member's own."""
         return tuple(peer for peer in peers if peer != self.me)
 
     def log_from_proof(self, proof: Iterable[Entry]) -> Log:
-        """Return the log that `proof` leads to; raise InvalidRecordError or InvalidCommitProofError."""
+        """Verify the entries that prove a position in the swarm's log, and return a log that continues from there.
+
+        Raises:
+            InvalidRecordError: An entry is malformed or out of sequence.
+            InvalidCommitProofError: An entry lacks the votes that commit it.
+        """
         return Log.from_proof(self.swarm, self.keys, self.options.history_bytes, proof, self.policy)
 
     @property
     def pace(self) -> float:
-        """The measured seconds that this member needs to send one vector; 0 if unknown."""
+        """The measured seconds that this member needs to upload one gradient vector, or 0 if that is unknown."""
         return self.speeds.reported(self.me)
 
     def result_bytes(self, log: Log) -> int:
-        """Return the size of one step's result on the wire; 0 before the first step."""
+        """Return the bytes that one step's averaged gradient takes on the wire, or 0 before the first step."""
         return VectorFormat(log.size, CODECS[self.options.codec]).width
 
     def finished(self, log: Log) -> bool:
-        """Return whether the final step is committed."""
+        """Return whether `log` already contains the last training step of the run."""
         extra = 0 if self.constraints is None else self.constraints.extra_steps
         return self.until is not None and log.step >= self.until + extra
 
     def can_apply(self, log: Log, ranges: Mapping[str, Ranges], size: int = 0) -> bool:
-        """Return whether a step with these ranges and result `size` (0 if unknown) satisfies the constraints."""
+        """Return whether the workload would accept a next step that assigns these sample `ranges` to the members.
+
+        `size` is the number of elements in the step's result, or 0 if that is unknown. The answer is False while the
+        workload's constraints are unknown.
+        """
         constraints = self.constraints
         if constraints is None or not set(ranges) <= log.workers or (size and constraints.size not in {0, size}):
             return False
@@ -217,5 +253,5 @@ class Context:
         return True
 
     def ranges_of(self, step: int) -> Mapping[str, Ranges] | None:
-        """Return the sample assignment of `step`, if its plan is known."""
+        """Return the sample ranges that the leader has assigned to each peer in `step`, or None if they are unknown."""
         return self.assignment[1] if self.assignment is not None and self.assignment[0] == step else None

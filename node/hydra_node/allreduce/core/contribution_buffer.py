@@ -1,7 +1,7 @@
-"""Buffer of contribution chunks received from other members.
+"""Stores and checks the slices of other members' gradients as they arrive.
 
-Contributions are signed per step, not per attempt, so chunks stay valid across resharding. After a crash only the
-failed owner's shard is retransmitted.
+A gradient is signed for a step and not for one attempt at it, so its chunks stay valid when a retry assigns the slices
+differently. After a crash, only the slice of the failed member is sent again.
 """
 
 import math
@@ -16,26 +16,35 @@ from hydra_node.allreduce.tensor.codec import EMPTY_SLICE, VectorSlice
 from hydra_node.allreduce.tensor.vectors import Vector
 
 MAX_PER_SENDER = 2
-"""The most contributions kept per sender and step. A second one has other ranges or another incarnation."""
+"""The most gradients that are kept per sender and step. A second one covers other samples, or follows a restart."""
 
 
 @dataclass(slots=True)
 class BufferedContribution:
-    """Received chunks of a contribution and their squared norms, by index; `fault` is the reason to reject it."""
+    """The chunks of one member's gradient that have arrived so far.
+
+    Attributes:
+        commitment: The signed description of the whole gradient.
+        fault: Why the gradient must be rejected, or an empty string.
+        chunks: The values and the squared norm of each received chunk, by its index.
+    """
 
     commitment: Commitment
     fault: str = ""
     chunks: dict[int, tuple[Vector, float]] = field(default_factory=dict)
 
     def part(self, start: int, stop: int) -> tuple[tuple[Vector, float], ...] | None:
-        """Return the chunks between the boundaries `start` and `stop`, or None if any is missing."""
+        """Return the chunks from element `start` to `stop`, each with its squared norm, or None if any is missing.
+
+        Both limits must be chunk boundaries.
+        """
         chunk = vectors.chunk_length(self.commitment.size)
         found = [self.chunks.get(index) for index in range(start // chunk, math.ceil(stop / chunk))]
         whole = tuple(each for each in found if each is not None)
         return whole if len(whole) == len(found) else None
 
     def piece(self, start: int, stop: int) -> VectorSlice:
-        """Return a copy of the elements between two chunk boundaries, which must all have arrived."""
+        """Return a contiguous copy of the gradient's elements between two chunk boundaries. All must have arrived."""
         chunk = vectors.chunk_length(self.commitment.size)
         chunks = self.part(start, stop) or ()
         values = np.concatenate([EMPTY_SLICE.values, *(each for each, _ in chunks)])
@@ -44,7 +53,7 @@ class BufferedContribution:
 
 
 class ContributionBuffer:
-    """Holds contributions until their step is committed."""
+    """Checks the received slices of other members' gradients, and holds them until their step is committed."""
 
     def __init__(self, swarm: bytes, keys: SigningKeys) -> None:
         self._swarm = swarm
@@ -52,7 +61,10 @@ class ContributionBuffer:
         self._buffered: dict[tuple[int, str], dict[tuple[int, Ranges], BufferedContribution]] = {}
 
     def put(self, commitment: Commitment, start: int, values: VectorSlice) -> None:
-        """Store a slice received from its contributor. A different contribution for the same samples is a fault."""
+        """Store a slice of the gradient that `commitment` describes, beginning at the element `start`.
+
+        An invalid slice, or a second gradient for the same samples, marks the gradient as faulty.
+        """
         known = self._buffered.setdefault((commitment.step, commitment.peer), {})
         key = (commitment.incarnation, commitment.ranges)
         buffered = known.get(key)
@@ -64,6 +76,7 @@ class ContributionBuffer:
             buffered.fault = "equivocation: two different contributions"
         buffered.fault = buffered.fault or _check_shard(commitment, start, values)
         if buffered.fault:
+            # A faulty contribution is never summed, so only its fault is kept.
             buffered.chunks.clear()
             return
         first = start // values.chunk
@@ -72,13 +85,15 @@ class ContributionBuffer:
             buffered.chunks[first + index] = (values.values[at : at + values.chunk], norm)
 
     def find(self, step: int, peer: str, incarnation: int | None, ranges: Ranges) -> BufferedContribution | None:
+        """Return what has arrived of `peer`'s gradient for the sample `ranges` in `step`, or None if nothing has."""
         return self._buffered.get((step, peer), {}).get((incarnation or 0, ranges))
 
     def drop(self, peer: str) -> None:
+        """Discard all gradients that `peer` has sent."""
         self._buffered = {key: known for key, known in self._buffered.items() if key[1] != peer}
 
     def prune(self, before: int) -> None:
-        """Drop contributions to steps earlier than `before`."""
+        """Discard the gradients for all steps earlier than `before`."""
         self._buffered = {key: known for key, known in self._buffered.items() if key[0] >= before}
 
     def _check_commitment(self, commitment: Commitment) -> str:

@@ -1,4 +1,4 @@
-"""Inputs (events) and outputs (actions) of the member state machine."""
+"""The inputs (events) and outputs (actions) of `Member`, the state machine of one peer in the all-reduce."""
 
 from collections.abc import Mapping, Sequence
 from enum import Enum
@@ -17,56 +17,61 @@ from hydra_node.p2p.transport.frames import Buffer
 
 
 class Event(Struct, frozen=True):
-    """Base class of the inputs of `Member.handle`."""
+    """Base class of the inputs of `Member.handle`, the all-reduce's state machine."""
 
 
 class Received(Event, frozen=True):
-    """A message arrived from an authenticated peer."""
+    """Event: a protocol message has arrived from the authenticated peer `sender`."""
 
     sender: str
     message: Message
 
 
 class Malformed(Event, frozen=True):
-    """A peer sent a malformed message."""
+    """Event: `peer` has sent bytes that do not decode to a protocol message."""
 
     peer: str
 
 
 class ReceivingEntries(Event, frozen=True):
-    """A large `Committed` message of `size` bytes has started to arrive from `peer`."""
+    """Event: a large batch of log entries, of `size` bytes, has started to arrive from `peer`."""
 
     peer: str
     size: int
 
 
 class PeerDown(Event, frozen=True):
-    """The connection with a peer closed."""
+    """Event: the connection with `peer` has closed, or cannot be opened."""
 
     peer: str
 
 
 class Discovered(Event, frozen=True):
-    """A lookup of the swarm's candidate members has finished. It may have found none."""
+    """Event: a search of the network for the swarm's members has finished with these `peers`, which may be none."""
 
     peers: tuple[str, ...]
 
 
 class Tick(Event, frozen=True):
-    """The timer set for `Member.wake_at` fired."""
+    """Event: time has passed. It is sent when the timer for `Member.wake_at` fires."""
 
 
 class Planned(Event, frozen=True):
-    """Response to `RequestPlan`."""
+    """Event: the workload has assigned sample `ranges` to each member for `step`, in response to `RequestPlan`."""
 
     step: int
     ranges: Mapping[str, Ranges]
 
 
 class Contributed(Event, frozen=True):
-    """Response to `RequestContribution`; `measured` is the quantized and hashed vector.
+    """Event: the workload has computed this member's gradient, in response to `RequestContribution`.
 
-    `state_digest` is that of the state from which the workload computed it, and is what the member signs.
+    Attributes:
+        step: The training step.
+        ranges: The sample positions that the gradient covers.
+        contribution: What the workload returned.
+        measured: The gradient after quantization, with its chunk digests and norms.
+        state_digest: The digest of the training state from which it was computed. The member signs it.
     """
 
     step: int
@@ -77,14 +82,14 @@ class Contributed(Event, frozen=True):
 
 
 class Summed(Event, frozen=True):
-    """Response to `Sum`."""
+    """Event: the slice of the averaged gradient that the action `work` asked for has been computed as `total`."""
 
     work: "Sum"
     total: VectorSlice
 
 
 class Applied(Event, frozen=True):
-    """Response to `Apply`, with the new state's digest and the next step's constraints."""
+    """Event: the workload has applied `step`. It gives the new state's digest and the next step's constraints."""
 
     step: int
     state_digest: bytes
@@ -92,14 +97,14 @@ class Applied(Event, frozen=True):
 
 
 class SnapshotTaken(Event, frozen=True):
-    """Response to `RequestSnapshot`: the full state before `step`."""
+    """Event: the workload has serialized its whole training `state` before `step`, in response to `RequestSnapshot`."""
 
     step: int
     state: Buffer
 
 
 class Restored(Event, frozen=True):
-    """Response to `Restore`: the workload is at the state before `step`."""
+    """Event: the workload has loaded a snapshot in response to `Restore`, and is now at the state before `step`."""
 
     step: int
     state_digest: bytes
@@ -107,15 +112,18 @@ class Restored(Event, frozen=True):
 
 
 class RestoreFailed(Event, frozen=True):
-    """The workload failed to restore a state, or was asked to apply a step after such a failure."""
+    """Event: the workload failed to load a snapshot, or was asked to apply a step after such a failure."""
 
 
 class LeaveRequested(Event, frozen=True):
-    """The operator asked this member to leave. From now on it only votes, until a view has removed it."""
+    """Event: the caller wants this member to leave the swarm. It then only votes, until the others have removed it."""
 
 
 class CheckpointLoaded(Event, frozen=True):
-    """A previous incarnation's checkpoint was loaded, in the format of `messages.pack_state`."""
+    """Event: a checkpoint from before a restart has been read.
+
+    The `payload` has the format of `messages.pack_state`.
+    """
 
     payload: Buffer
 
@@ -124,14 +132,14 @@ class CheckpointLoaded(Event, frozen=True):
 
 
 class Send(Struct, frozen=True):
-    """Send a message to a peer, best effort."""
+    """Action: send a protocol message to the peer `to`. Delivery may fail, since the protocol retransmits."""
 
     to: str
     message: Message
 
 
 class RequestPlan(Struct, frozen=True):
-    """Call `Workload.plan`."""
+    """Action: have the workload divide the samples of `step` among the `members`, given their latest timings."""
 
     step: int
     members: tuple[str, ...]
@@ -139,16 +147,27 @@ class RequestPlan(Struct, frozen=True):
 
 
 class RequestContribution(Struct, frozen=True):
-    """Call `Workload.contribute`."""
+    """Action: have the workload compute this member's gradient for `step`, over the sample positions in `ranges`."""
 
     step: int
     ranges: Ranges
 
 
 class Sum(Struct, frozen=True):
-    """Compute the ordered, weighted sum of `length` elements of each contribution, concurrently with the workload.
+    """Action: compute the weighted sum of one slice of the members' gradients, in the given order.
 
-    Contributions are given as chunks. `spec_id` identifies the `ReduceSpec`.
+    The sum may run concurrently with the workload.
+
+    Attributes:
+        spec_id: The `ReduceSpec.id` of the inputs.
+        height: The log position of the step.
+        attempt: The Paxos ballot for which the sum is needed.
+        step: The training step, which seeds the quantization of the sum.
+        size: The number of elements in a whole gradient.
+        start: The slice's first element.
+        length: The number of elements in the slice.
+        contributions: The slice of each gradient, as a tuple of chunks.
+        weights: The factor of each gradient.
     """
 
     spec_id: bytes
@@ -163,17 +182,17 @@ class Sum(Struct, frozen=True):
 
 
 class Apply(Struct, frozen=True):
-    """Call `Workload.apply`."""
+    """Action: have the workload apply the averaged gradient of a committed step."""
 
     committed: CommittedStep
 
 
 class RequestSnapshot(Struct, frozen=True):
-    """Call `Workload.state` immediately, even while a contribution is being computed."""
+    """Action: have the workload serialize its training state at once, even while it computes a gradient."""
 
 
 class Restore(Struct, frozen=True):
-    """Call `Workload.restore`."""
+    """Action: have the workload replace its training state with the serialized `state` from before `step`."""
 
     step: int
     state: Buffer
@@ -183,7 +202,17 @@ Action = Send | Sum | RequestPlan | RequestContribution | Apply | RequestSnapsho
 
 
 class MemberRole(Enum):
-    """Lifecycle state of a member."""
+    """Where a peer stands in a swarm. The values are shown in log messages.
+
+    Attributes:
+        FORMING: It has neither founded nor found a swarm yet.
+        LEARNING: It is downloading the log or the training state, and has no vote yet.
+        MEMBER: It takes part in training.
+        WAITING: It is a member, but too many others are down for a majority.
+        RESTARTED: It has resumed from a checkpoint, and hears from no running swarm.
+        LEFT: It has left at its caller's request.
+        EJECTED: It is banned from the job.
+    """
 
     FORMING = "forming"
     LEARNING = "catching up"

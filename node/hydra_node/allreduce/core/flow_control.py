@@ -1,4 +1,4 @@
-"""When a leader pauses training, so that newcomers can catch up.
+"""Decides when the leader pauses training, so that peers that are joining (*learners*) can catch up.
 
 A learner must download the result of every step that it has missed. If the steps already fill the members' uplinks,
 results are committed faster than they can be sent to it, and it never arrives. So it asks the leader to wait, as a
@@ -15,7 +15,7 @@ REQUEST_SECONDS = 3.0  # after which a request lapses, unless a heartbeat has re
 
 
 class FlowControl:
-    """The requests for a pause that a member has received, and the time that it has granted."""
+    """Tracks which joining peers have asked the leader to pause between steps, and limits the total pause time."""
 
     def __init__(self) -> None:
         self._requests: dict[str, tuple[int, float]] = {}  # each learner's height, and when it last asked
@@ -25,7 +25,7 @@ class FlowControl:
         self._is_exhausted = False
 
     def observe(self, peer: str, *, height: int, asks_to_pause: bool, now: float) -> None:
-        """Note a heartbeat in which `peer` reports the height of its log."""
+        """Note a heartbeat in which `peer` reports the length of its log, and whether it asks the leader to pause."""
         self._drop_lapsed_requests(now)
         if asks_to_pause:
             self._requests[peer] = height, now
@@ -33,10 +33,12 @@ class FlowControl:
             self._requests[peer] = height, self._requests[peer][1]
 
     def should_pause(self, height: int, vector_seconds: float, now: float) -> bool:
-        """Return whether the next step should wait. Call it again at least once per heartbeat until it says no.
+        """Return whether the leader should delay the next step for a peer that is catching up.
+
+        Call it again at least once per heartbeat until it returns False.
 
         Args:
-            height: The height of a log that contains every committed step.
+            height: The length of a log that contains every committed step.
             vector_seconds: The time to send one step's result over a slow link.
             now: The current time, in seconds.
         """

@@ -1,4 +1,4 @@
-"""A member's replica of the log: current view, next position and history retained for catch-up."""
+"""A peer's copy of the swarm's replicated log, in which each entry is a training step or a change of members."""
 
 import itertools
 import math
@@ -23,16 +23,21 @@ from hydra_node.allreduce.errors import InvalidRecordError
 from hydra_node.allreduce.tensor.vectors import from_bytes, vector_digest
 
 MAX_RETAINED = 1024
+"""The most log entries that a peer keeps in memory for others that lag behind."""
 CATCH_UP_BYTES = 512 * 1024 * 1024
-"""Retention limit that overrides a smaller `history_bytes` while a learner needs the results."""
+"""The bytes of step results that a peer keeps while another catches up from it, even if `history_bytes` is less."""
 CATCH_UP_RESULTS = 6
-"""Results retained for a learner at any size. A snapshot takes about as long to send as three of them."""
+"""The step results that are kept for a peer that catches up, however large. A snapshot takes as long as three."""
 TAKEN_OVER = "taken over"
-"""Removal reason for the members that must rejoin after a takeover."""
+"""The reason that the log gives for removing the other members when one restarts a swarm that has lost its majority."""
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """A committed record, its commit proof and its result bytes (empty for a view change)."""
+    """One entry of the swarm's log: a committed record, the votes that prove it, and the step's averaged gradient.
+
+    `result` holds that gradient as float32 bytes. It is empty for a change of members, and where only the proof is
+    needed.
+    """
 
     record: Record
     commit_proof: CommitProof
@@ -40,7 +45,13 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 class CommitPoint(msgspec.Struct, frozen=True):
-    """The log position just after a committed step or takeover, with the entry that proves it."""
+    """A log position at which the training state can be copied: just after a step, a founding or a takeover.
+
+    Attributes:
+        height: The number of entries before this position.
+        last_digest: The digest of the last of those records.
+        last: That entry, whose votes prove the position.
+    """
 
     height: int
     last_digest: bytes
@@ -48,20 +59,28 @@ class CommitPoint(msgspec.Struct, frozen=True):
 
 
 def is_genesis(record: ViewRecord, swarm: bytes, policy: MembershipPolicy) -> bool:
-    """Return whether `record` may begin the swarm's log."""
+    """Return whether `record` is a valid first record of the swarm's log, with founders that the `policy` accepts."""
     view = record.next
     expected = records.genesis(swarm, view.members, view.incarnations, record.attempt, policy.first_step)
     return policy.accepts_founders(view.members) and record == expected
 
 
 class Log:
-    """Hash-chained log of entries, each committed by the view current at its height.
+    """A peer's copy of the swarm's hash-chained log of training steps and changes of members.
 
-    `height` and `step` are the next to commit, and `head` is the latest record's digest. `view_entries` holds all view
-    entries. `genesis`, the digest of the first, distinguishes swarms with the same ID.
-    `needed_from` is the lowest height that a learner still needs.
+    Each entry is committed by the votes of the *view*, the list of members, that is in force at its position. Views are
+    numbered 1, 2, 3 and so on, unless the `policy` lets one member take over a swarm that has lost its majority, which
+    starts a new *epoch* of view numbers. Only recent entries are retained with their results.
 
-    Views are numbered 1, 2, 3 and so on, unless the `policy` allows a takeover to start a new epoch.
+    Attributes:
+        view: The current members.
+        height: The index of the next entry.
+        step: The number of the next training step.
+        last_digest: The digest of the latest record.
+        view_entries: All entries that changed the members, beginning with the first entry of the log.
+        genesis: The digest of the first record, which distinguishes swarms with the same ID.
+        size: The number of elements in the latest step's result, or 0 before the first step.
+        needed_from: The lowest height that a peer which is catching up still needs.
     """
 
     def __init__(
@@ -94,7 +113,7 @@ class Log:
 
     @property
     def workers(self) -> set[str]:
-        """Peers that may have been assigned samples for the next step: all members since the last committed step."""
+        """The peers to which the next step may assign samples: all members since the last committed step."""
         workers = set(self.view.members)
         for before, entry in itertools.pairwise(self.view_entries):
             if isinstance(before.record, ViewRecord) and entry.record.step == self.step:
@@ -105,7 +124,7 @@ class Log:
         commit_proof.check(entry.commit_proof, entry.record, self.view, self._keys, self._policy)
 
     def check_follows(self, record: Record) -> None:
-        """Raise InvalidRecordError unless the record extends the log."""
+        """Raise InvalidRecordError unless `record` is well formed and can be the next one in this log."""
         records.check_well_formed(record)
         if (record.swarm, record.height, record.view) != (self._swarm, self.height, self.view.number):
             raise InvalidRecordError(
@@ -132,7 +151,11 @@ class Log:
             raise InvalidRecordError(f"view {view.number} cannot follow view {self.view.number}")
 
     def takeover(self, epoch: int, founder: str, incarnation: int) -> ViewRecord:
-        """Build the record with which `founder` starts `epoch` at the current head."""
+        """Build the record with which `founder` alone continues a swarm that has lost its majority.
+
+        The record follows this log's last one, removes all other members, and starts `epoch`, in which old votes do not
+        count.
+        """
         return ViewRecord(
             swarm=self._swarm,
             height=self.height,
@@ -145,17 +168,28 @@ class Log:
         )
 
     def check_committed(self, entry: Entry) -> None:
-        """Check all of the next entry but its result; raise InvalidRecordError or InvalidCommitProofError."""
+        """Check that an entry follows this log and has the votes that commit it. Its result is not checked.
+
+        Raises:
+            InvalidRecordError: The record is malformed, or does not follow.
+            InvalidCommitProofError: The votes do not commit it.
+        """
         self.check_follows(entry.record)
         self._check_proof(entry)
 
     def append(self, entry: Entry) -> None:
-        """Validate and append an entry; raise InvalidRecordError or InvalidCommitProofError."""
+        """Check an entry's record, votes and result, and append it.
+
+        Raises InvalidRecordError or InvalidCommitProofError.
+        """
         self.check_committed(entry)
         self.append_committed(entry)
 
     def append_committed(self, entry: Entry) -> None:
-        """Append an entry that has passed `check_committed`; raise InvalidRecordError if its result is false."""
+        """Append an entry that has passed `check_committed`.
+
+        Raises InvalidRecordError if its result has another digest.
+        """
         record = entry.record
         if isinstance(record, StepRecord):
             result = from_bytes(entry.result) if len(entry.result) == 4 * record.size else None
@@ -164,7 +198,7 @@ class Log:
         self.append_checked(entry)
 
     def append_checked(self, entry: Entry) -> None:
-        """Append an entry that the caller has already validated."""
+        """Append an entry without any check, because the caller has validated its record, votes and result."""
         record = entry.record
         self.height += 1
         self.last_digest = records.digest(record)
@@ -176,13 +210,17 @@ class Log:
         else:
             self.step += 1
             self.size = record.size
+            # Commit points outlive the retained results, so they must not keep a result in memory.
             bare = Entry(record, entry.commit_proof)
             self._commit_points[self.step] = CommitPoint(self.height, self.last_digest, bare)
             self._commit_points.pop(self.step - MAX_RETAINED, None)
         self._retain(entry)
 
     def since(self, height: int, budget: int) -> list[Entry] | None:
-        """Return up to `budget` bytes of entries from `height` (at least one), or None if they were compacted."""
+        """Return the entries from index `height` on, or None if they are no longer retained.
+
+        Their results have at most `budget` bytes together, but the first entry is returned whatever its size.
+        """
         oldest = self._retained[0]
         # A log restored from a snapshot has the preceding step's commit proof but not its result.
         lacks_result = isinstance(oldest.record, StepRecord) and not oldest.result
@@ -199,11 +237,11 @@ class Log:
         return chosen
 
     def commit_point(self, step: int) -> CommitPoint | None:
-        """Return the commit point just before `step`, or None if it was compacted."""
+        """Return the log position that matches the training state before `step`, or None if it is too old."""
         return self._commit_points.get(step)
 
     def proof(self, commit_point: CommitPoint) -> list[Entry]:
-        """Return a self-contained proof of a commit point: the views up to it, then its last step."""
+        """Return the entries that prove a log position to a stranger: all changes of members, then the last step."""
         views = [entry for entry in self.view_entries if entry.record.height < commit_point.height]
         return views if isinstance(commit_point.last.record, ViewRecord) else [*views, commit_point.last]
 
@@ -211,7 +249,14 @@ class Log:
     def from_proof(
         cls, swarm: bytes, keys: SigningKeys, history_bytes: int, proof: Iterable[Entry], policy: MembershipPolicy
     ) -> "Log":
-        """Rebuild a log from a snapshot's proof; raise InvalidRecordError or InvalidCommitProofError."""
+        """Verify the entries that `Log.proof` returned on another peer, and return a log that continues after them.
+
+        This lets a peer start from a snapshot of the training state without the steps before it.
+
+        Raises:
+            InvalidRecordError: An entry is malformed or out of sequence.
+            InvalidCommitProofError: An entry lacks the votes that commit it.
+        """
         entries = iter(proof)
         latest = first = next(entries, None)
         if latest is None:
@@ -231,7 +276,7 @@ class Log:
                 log.view = record.next
                 log.view_entries.append(entry)
             else:
-                # The head must determine the view, or a member could vote after it again as another incarnation.
+                # The last record must determine the view, or a member could vote after it again as another incarnation.
                 log._check_members(record)
                 log.size = record.size
             log.height = record.height + 1

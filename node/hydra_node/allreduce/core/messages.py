@@ -1,7 +1,8 @@
-"""Wire messages: a small msgpack body and an optional raw payload.
+"""The messages that the peers of an all-reduce exchange, and their encoding as a msgpack body with a raw payload.
 
-A `VectorMessage` carries a vector slice, which is hashed on receipt before the protocol sees it. A `BytesMessage`
-carries buffers that are sent in sequence without copying.
+A `VectorMessage` carries a slice of a vector, which is hashed on receipt before the protocol sees it. A `BytesMessage`
+carries buffers that are sent in sequence without copying. A `Fenced` message is valid only for one position of the log
+and one Paxos ballot.
 """
 
 import io
@@ -48,8 +49,9 @@ Names = Annotated[tuple[Name, ...], msgspec.Meta(max_length=256)]
 
 
 MAX_BODY = MAX_HEADER - 1024
-"""The most bytes of a message body in a frame's header. The rest is for the transport's own fields."""
+"""The most bytes of a message body that fit into a transport frame's header, beside the transport's own fields."""
 MAX_LONG_BODY = 512 * 1024
+"""The most bytes of any message body. A body that does not fit into the frame's header travels in the payload."""
 Buffers = tuple[memoryview, ...]
 
 
@@ -69,32 +71,32 @@ class _Fenced(_Message, frozen=True, kw_only=True):
 
 
 class Hello(_Message, frozen=True, kw_only=True):
-    """Announces a peer looking for the swarm."""
+    """Message: the sender is looking for the swarm. Its `incarnation` increases with each restart of its process."""
 
     incarnation: Count
 
 
 class Genesis(_Message, frozen=True, kw_only=True):
-    """Proposes the first view of a swarm, or of an epoch in quorum recovery."""
+    """Message: proposes the first members of a new swarm, or the restart of a swarm that has lost its majority."""
 
     record: Record
 
 
 class GenesisVote(_Message, frozen=True, kw_only=True):
-    """Supports a `Genesis` proposal."""
+    """Message: agrees to the founding or restart of a swarm that was proposed in the record with this `digest`."""
 
     digest: bytes
     signature: bytes = b""  # not needed for a takeover
 
 
 class Welcome(_Message, frozen=True, kw_only=True):
-    """Announces an existing swarm by its genesis entry."""
+    """Message: tells a peer that the swarm exists, by sending the first entry of its log."""
 
     entry: Entry
 
 
 class Status(_Message, frozen=True, kw_only=True, omit_defaults=True):
-    """A heartbeat: the sender's position in the log, and what it is missing.
+    """Message: a heartbeat, which gives the sender's position in the swarm's log and says what it is missing.
 
     It follows the sender's plan, report and proposal on the same connection. A receiver that lacks one of those
     therefore knows that it is lost, and not merely slow.
@@ -121,24 +123,30 @@ class Status(_Message, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class CommittedEntries(_Message, frozen=True, kw_only=True):
-    """Committed entries in the payload; the sender's log reaches `height`."""
+    """Message: committed log entries for a peer that is behind, packed in the payload.
+
+    The sender has `height` entries.
+    """
 
     height: Count
     payload: Buffers = ()
 
 
 class Behind(_Message, frozen=True, kw_only=True):
-    """The entries that the receiver needs were compacted; it must request a snapshot."""
+    """Message: the receiver is too far behind to catch up by log entries, and must request a snapshot of the state."""
 
     height: Count
 
 
 class StateRequest(_Message, frozen=True, kw_only=True):
-    """Requests a snapshot of the latest state."""
+    """Message: asks a member for a snapshot of its latest training state."""
 
 
 class StateOffer(_Message, frozen=True, kw_only=True):
-    """Offers a `size`-byte snapshot of the state before `step`; the payload proves its commit point."""
+    """Message: offers a snapshot of the training state before `step`, which has `size` bytes.
+
+    The payload holds the log entries that prove the snapshot's position in the log.
+    """
 
     step: Count
     size: Count
@@ -146,7 +154,7 @@ class StateOffer(_Message, frozen=True, kw_only=True):
 
 
 class ChunkRequest(_Message, frozen=True, kw_only=True):
-    """Requests bytes `start` to `stop` of an offered snapshot."""
+    """Message: asks for bytes `start` to `stop` of the offered snapshot of the training state before `step`."""
 
     step: Count
     start: Count
@@ -154,7 +162,7 @@ class ChunkRequest(_Message, frozen=True, kw_only=True):
 
 
 class Chunk(_Message, frozen=True, kw_only=True):
-    """Snapshot bytes at offset `start`."""
+    """Message: carries bytes of the snapshot of the training state before `step`, from the offset `start` on."""
 
     step: Count
     start: Count
@@ -162,22 +170,31 @@ class Chunk(_Message, frozen=True, kw_only=True):
 
 
 class StateRelease(_Message, frozen=True, kw_only=True):
-    """Releases the sender's hold on the snapshot before `step`."""
+    """Message: the sender no longer needs the snapshot of the state before `step`, so the receiver may free it."""
 
     step: Count
 
 
 class Leave(_Message, frozen=True, kw_only=True):
-    """The sender has stopped computing, and asks for a view without it. It names no peer, so it cannot be forged."""
+    """Message: the sender has stopped computing, and asks to be removed from the swarm.
+
+    It names no peer, so nobody can send it on another's behalf.
+    """
 
 
 # consensus on one slot
 
 
 class StepPlan(_Fenced, frozen=True, kw_only=True):
-    """The leader starts an attempt at a step by assigning samples and shard owners.
+    """Message: the leader starts an attempt at a step, and says who computes which samples and sums which slice.
 
-    `shares` are as in `StepRecord`. `gather_seconds` is the expected duration of the all-gather, or 0 if unknown.
+    Attributes:
+        step: The training step.
+        participants: The members from which a gradient is expected.
+        owners: The members that each sum one slice of the gradients, in the order of the slices.
+        ranges: The sample positions that each member computes.
+        shares: The relative size of each owner's slice. If empty, all are equal.
+        gather_seconds: The expected time for sending the summed slices to all members, or 0 if unknown.
     """
 
     step: Count
@@ -189,15 +206,16 @@ class StepPlan(_Fenced, frozen=True, kw_only=True):
 
 
 class Resend(_Fenced, frozen=True, kw_only=True):
-    """Asks the proposer for this attempt's lost `Accept`, and for its `StepPlan` if `plan` is set."""
+    """Message: asks the proposer to send its proposed record again, and also its `StepPlan` if `plan` is set."""
 
     plan: bool
 
 
 class Shard(_Message, frozen=True, kw_only=True, omit_defaults=True):
-    """Reduce-scatter: a contribution slice at offset `start`, sent to its owner. Valid in every attempt at the step.
+    """Message: a slice of one member's gradient, from the element `start` on, for the member that sums that slice.
 
-    A `relayed` one comes from the leader, and replaces what the owner has reported in the current attempt.
+    This is the reduce-scatter phase. The message is valid in every attempt at the step. A `relayed` one comes from the
+    leader, and replaces what the receiver has reported in the current attempt.
     """
 
     commitment: Commitment
@@ -207,22 +225,25 @@ class Shard(_Message, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def size(self) -> int:
-        """Number of elements in the full vector."""
+        """The number of elements in the whole gradient of which this message carries a slice."""
         return self.commitment.size
 
 
 class Computed(_Fenced, frozen=True, kw_only=True):
-    """Tells the leader, which times the members, that the sender has finished the contribution with this `digest`."""
+    """Message: tells the leader, which times the members, that the sender has the gradient with this `digest`."""
 
     digest: ShortBytes
 
 
 class ContributionRequest(_Fenced, frozen=True, kw_only=True):
-    """The leader asks for a whole contribution, because an owner has omitted or rejected it."""
+    """Message: the leader asks a member for its whole gradient, because another omitted or rejected a slice of it."""
 
 
 class ShardAck(_Message, frozen=True, kw_only=True):
-    """The sender's `incarnation` holds elements `start` to `stop` of the contribution with this `signature`."""
+    """Message: acknowledges the elements `start` to `stop` of the gradient whose commitment has this `signature`.
+
+    `incarnation` identifies the sender's process, since a restarted member has lost what it received.
+    """
 
     incarnation: Count
     signature: bytes
@@ -231,7 +252,11 @@ class ShardAck(_Message, frozen=True, kw_only=True):
 
 
 class ShardReceipt(msgspec.Struct, frozen=True, array_like=True):
-    """An owner's summary of a received shard: `Commitment` fields, the shard's squared norm and any fault."""
+    """A member's statement to the leader about one gradient slice that it has received in order to sum it.
+
+    It repeats the signed fields of the gradient's `Commitment`, and adds the slice's `squared_norm` and its `fault`,
+    which is the reason to reject the gradient or an empty string.
+    """
 
     peer: Name
     samples: Count
@@ -246,12 +271,13 @@ class ShardReceipt(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def of(cls, commitment: Commitment, squared_norm: float, fault: str = "") -> Self:
+        """Return the receipt for a slice of the gradient that `commitment` describes, given its norm and fault."""
         signed = (commitment.peer, commitment.samples, commitment.size, commitment.digest, commitment.signature)
         return cls(*signed, squared_norm, commitment.state, commitment.norm, fault, commitment.attachment)
 
 
 class Report(_Fenced, frozen=True, kw_only=True):
-    """Sends the leader a member's telemetry and, if it is an owner, its shard receipts."""
+    """Message: tells the leader which gradient slices the sender has received, its state's digest, and its timings."""
 
     received: Annotated[tuple[ShardReceipt, ...], msgspec.Meta(max_length=256)]
     state_digest: ShortBytes
@@ -259,15 +285,20 @@ class Report(_Fenced, frozen=True, kw_only=True):
 
 
 class Accept(_Fenced, frozen=True, kw_only=True):
-    """Paxos phase 2a. Proposes a new step (result pending), a previously accepted step (with result) or a view."""
+    """Message: asks the members to vote for a log record (Paxos phase 2a).
+
+    The record is a new step whose result is still to be summed, a step from an earlier attempt with its result's
+    digest, or a change of members.
+    """
 
     record: Record
 
 
 class ResultPart(_Fenced, frozen=True, kw_only=True, omit_defaults=True):
-    """All-gather: the shard reduced by `owner` under `spec_id`, at offset `start` of a vector of `size` elements.
+    """Message: the slice of the averaged gradient that `owner` has summed. This is the all-gather phase.
 
-    The owner's `signature` covers `reduction.sum_message`, so any member may relay a part.
+    The slice begins at the element `start` of a vector of `size` elements, and `spec_id` identifies its inputs. The
+    owner's `signature` covers `reduction.sum_message`, so any member may relay it.
     """
 
     owner: Name
@@ -279,18 +310,25 @@ class ResultPart(_Fenced, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RecordVote(_Fenced, frozen=True, kw_only=True):
-    """Paxos phase 2b. The sender holds the record's full result and accepts the record."""
+    """Message: a signed vote for the log record with this `digest`, whose result the sender has (Paxos phase 2b)."""
 
     digest: bytes
     signature: bytes
 
 
 class Prepare(_Fenced, frozen=True, kw_only=True):
-    """Paxos phase 1a. Requests promises to reject all earlier attempts."""
+    """Message: a new proposer asks the members to promise that they reject all earlier ballots (Paxos phase 1a)."""
 
 
 class Promise(_Fenced, frozen=True, kw_only=True):
-    """Paxos phase 1b. `voted` is the latest record that the sender accepted at this height, if any."""
+    """Message: the sender promises to reject earlier ballots, in response to `Prepare` (Paxos phase 1b).
+
+    Attributes:
+        voted_attempt: The ballot of the sender's latest vote at this log position, or -1.
+        voted: The record of that vote, if any.
+        step: The next training step.
+        ranges: The samples that an earlier leader assigned in that step, if known, so that no gradient is wasted.
+    """
 
     voted_attempt: int = -1
     voted: Record | None = None
@@ -299,24 +337,30 @@ class Promise(_Fenced, frozen=True, kw_only=True):
 
 
 class StagedResult(_Fenced, frozen=True, kw_only=True, omit_defaults=True):
-    """An accepted step and its result, retransmitted on request."""
+    """Message: a proposed step's record with its whole averaged gradient, for a member that has asked for them."""
 
     record: StepRecord
     payload: VectorSlice = EMPTY_SLICE
 
     @property
     def size(self) -> int:
-        """Number of elements in the result."""
+        """The number of elements in the step's averaged gradient."""
         return self.record.size
 
     @property
     def start(self) -> int:
-        """Offset of the payload in the result."""
+        """The index of the payload's first element in the result.
+
+        It is always 0, since the payload is the whole result.
+        """
         return 0
 
 
 class LongBody(_Message, frozen=True, kw_only=True):
-    """Replaces a body that exceeds a frame's header. The payload begins with the `length` bytes of that body."""
+    """Stands in for a message body that is too large for a frame's header.
+
+    The payload begins with its `length` bytes.
+    """
 
     length: Annotated[int, msgspec.Meta(ge=0, le=MAX_LONG_BODY)]
 
@@ -347,10 +391,13 @@ _LENGTH = struct.Struct(">Q")
 
 
 def encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
-    """Serialize a message as (body, payload). The payload is copied only if the codec requires it.
+    """Serialize an all-reduce message for the network. A vector in it is copied only if the `codec` compresses it.
+
+    Returns:
+        The body for the frame's header, and the buffers of the payload.
 
     Raises:
-        FrameTooLargeError: It repeats oversized data from another peer, and receivers would blame its sender.
+        FrameTooLargeError: The message repeats oversized data from another peer, and receivers would blame its sender.
     """
     body, payload = _encode(message, codec)
     if len(body) > MAX_LONG_BODY:
@@ -372,14 +419,18 @@ def _encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
 
 
 def decode_body(body: bytes, size: int, read_into: Callable[[memoryview], object]) -> tuple[Message, int]:
-    """Decode a message without its payload, or raise MalformedMessageError.
+    """Decode an all-reduce message without the vector or bytes that it carries, so that those can be streamed.
 
     Args:
-        size: Bytes in the payload.
-        read_into: Fills a buffer with the next bytes of the payload.
+        body: The bytes from the frame's header.
+        size: The number of bytes in the frame's payload.
+        read_into: Fills a buffer with the next bytes of the payload. It is called only for a `LongBody`.
 
     Returns:
         The message, and the number of bytes that were read from the payload.
+
+    Raises:
+        MalformedMessageError: The bytes are no valid message.
     """
     try:
         message: Message | LongBody = _decoder.decode(body)
@@ -395,7 +446,7 @@ def decode_body(body: bytes, size: int, read_into: Callable[[memoryview], object
 
 
 def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -> Message:
-    """Decode a message and hash its payload, or raise MalformedMessageError."""
+    """Decode a whole all-reduce message, and hash the vector in it if there is one. Raises MalformedMessageError."""
     message, used = decode_body(body, len(payload), lambda out: io.BytesIO(payload).readinto(out))
     payload = memoryview(payload)[used:]
     if isinstance(message, VectorMessage):
@@ -411,10 +462,10 @@ def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -
 
 
 def pack_entries(entries: Sequence[Entry]) -> Buffers:
-    """Serialize entries for `CommittedEntries` or `StateOffer`.
+    """Serialize log entries with their results, for a peer that catches up or for a file.
 
-    Their number comes first. Each then has a length, a header with its record and commit proof, and its packed result.
-    Headers are encoded one by one, so that a receiver can stop at the first that is invalid.
+    The number of entries comes first. Each then has a length, a header with its record and commit proof, and its result
+    in the step's wire format. Headers are encoded one by one, so that a receiver can stop at the first that is invalid.
     """
     buffers = [memoryview(_LENGTH.pack(len(entries)))]
     for entry in entries:
@@ -431,7 +482,7 @@ def _padding(size: int) -> bytes:
 
 
 def first_batch(entries: Sequence[Entry]) -> Sequence[Entry]:
-    """Return as many of the first entries as one `CommittedEntries` may hold, which is at least one."""
+    """Return as many of the first log entries as fit into one `CommittedEntries` message, but at least one."""
     headers = (_encoder.encode((Entry(each.record, each.commit_proof), 2**62)) for each in entries)
     fitting = itertools.takewhile(lambda size: size <= MAX_LONG_BODY, itertools.accumulate(map(len, headers)))
     return entries[: max(1, len(list(fitting)))]
@@ -445,7 +496,11 @@ def _pack_result(entry: Entry) -> memoryview:
 
 
 def unpack_result(entry: Entry) -> Entry:
-    """Return an entry with its packed result as float32, in place if it was sent so; raise MalformedMessageError."""
+    """Convert a log entry's result from its wire format to float32 bytes. An uncompressed result is not copied.
+
+    Raises:
+        MalformedMessageError: The result does not fit the size or the codec that the record names.
+    """
     record = entry.record
     if not isinstance(record, StepRecord) or not entry.result:
         return entry
@@ -455,17 +510,21 @@ def unpack_result(entry: Entry) -> Entry:
 
 
 def unpack_entries(payload: Buffers) -> list[Entry]:
-    """Decode the output of `pack_entries` for one batch, or raise MalformedMessageError."""
+    """Decode one batch of log entries that `pack_entries` has serialized. Raises MalformedMessageError."""
     return [unpack_result(entry) for entry, _ in read_entries(payload, MAX_LONG_BODY)]
 
 
 def pack_state(proof: Sequence[Entry], *state: Buffer) -> Buffers:
-    """Serialize a checkpoint: the proof of its commit point, then the state."""
+    """Serialize a checkpoint of a member: the log entries that prove its position, and then the training state."""
     return (*pack_entries(proof), *(memoryview(part) for part in state))
 
 
 def unpack_state(payload: Buffers) -> tuple[list[Entry], memoryview]:
-    """Return the entries and the trailing state bytes as views, or raise MalformedMessageError."""
+    """Split a checkpoint from `pack_state` into its log entries and a view of the training state's bytes.
+
+    Raises:
+        MalformedMessageError: The entries cannot be decoded.
+    """
     data = _joined(payload)
     found = list(read_entries((data,)))
     end = found[-1][1] if found else _LENGTH.size
@@ -473,13 +532,13 @@ def unpack_state(payload: Buffers) -> tuple[list[Entry], memoryview]:
 
 
 def read_entries(payload: Buffers, max_header_bytes: float = math.inf) -> Iterator[tuple[Entry, int]]:
-    """Decode the output of `pack_entries` lazily.
+    """Decode the log entries that `pack_entries` has serialized one by one, without unpacking their results.
 
     Yields:
-        Each entry, whose result is still packed, and the offset in the payload at which the entry ends.
+        Each entry, whose result is still in its wire format, and the offset in the payload at which the entry ends.
 
     Raises:
-        MalformedMessageError: The payload is malformed, or the headers together exceed `max_header_bytes`.
+        MalformedMessageError: The payload is malformed, or the entries' headers together exceed `max_header_bytes`.
     """
     data = _joined(payload)
     end = _LENGTH.size

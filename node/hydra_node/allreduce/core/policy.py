@@ -1,7 +1,8 @@
-"""Every decision that depends on whether the members of a swarm trust each other.
+"""Every decision of the all-reduce that depends on whether the members of a swarm trust each other.
 
 The machines of one user, `TrustedPeers`, have nobody to turn to, so they would rather believe each other than stall.
-The trainers of a paid job, a `Roster`, may cheat. They would rather stall, because the committee then restarts the job.
+The trainers of a paid job, a `Roster`, may cheat. They would rather stall, because the job's validators then restart
+it. Both classes answer the same questions, which `TrustedPeers` documents.
 """
 
 from collections.abc import Sequence, Set
@@ -10,7 +11,19 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class TrustedPeers:
-    """The policy of peers that may crash but do not lie. Whoever knows the swarm's ID may found it."""
+    """The all-reduce's rules for peers that may crash but do not lie. Whoever knows the swarm's ID may found it.
+
+    `Roster` has the same attributes and methods, with the rules for peers that do not trust each other.
+
+    Attributes:
+        first_step: The training step at which the swarm's log begins.
+        lets_anyone_found: Whether any peer that is discovered, however late, may found this swarm or a rival one.
+        founds_by_majority: Whether a majority of the founders commits the log's first record. Otherwise all must sign.
+        accepts_unknown_state: Whether a gradient or a step may leave open which training state it starts from.
+        accepts_partial_batches: Whether a gradient may cover fewer samples than were assigned.
+        trusts_state_of_peers: Whether a member takes its peers' word for the training state, even over its own.
+        allows_takeover: Whether one member may restart the swarm on its signature alone after the majority is lost.
+    """
 
     first_step = 0
     lets_anyone_found = True
@@ -21,37 +34,46 @@ class TrustedPeers:
     allows_takeover = True
 
     def accepts_founders(self, members: Sequence[str]) -> bool:
+        """Return whether a swarm may be founded by these `members`. Among trusted peers, anybody may found one."""
         return True
 
     def are_enough_to_found(self, present: Set[str], min_members: int) -> bool:
+        """Return whether at least `min_members` peers are `present`, so that they can found a swarm."""
         return len(present) >= min_members
 
     def choose_founders(self, present: Set[str], min_members: int, turn: int) -> tuple[str, ...]:
+        """Return the peers that found the swarm, beginning with the one that proposes it: those with the lowest IDs."""
         # Peers that see each other choose the same proposer without a word. The rest join afterwards.
         return tuple(sorted(present)[: max(1, min_members)])
 
     def may_propose_genesis(self, proposer: str, present: Set[str], turn: int) -> bool:
+        """Return whether to sign the founding of a swarm that `proposer` leads. Any trusted peer may lead."""
         return True
 
     def explain_wait_to_found(self, found: int, min_members: int) -> str:
+        """Return a message that tells the user why no swarm has formed yet, given the number of other peers `found`."""
         return (
             f"found {found} other peers with the same settings; {min_members} members are required to start. "
             "Check the name, invitation and bootstrap of the job"
         )
 
     def may_vote_for_step(self, *, is_synced: bool, is_finished: bool) -> bool:
+        """Return whether a member may vote for a step.
+
+        A trusted peer always may, even before it has applied the last.
+        """
         # A member that is still applying the last step delays nobody. It compares its state with the log afterwards.
         return True
 
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """The policy of a paid job: an outside authority, its committee, names the `members` that begin at `first_step`.
+    """The all-reduce's rules for the trainers of a paid job, who do not trust each other.
 
-    That authority checks every step, and starts a swarm with another ID when this one fails. A step that it refuses
-    stalls the job and convicts nobody, so members vote only for steps that would pass the check.
-
-    It also draws the order of `members` by lot. The first leads, and the others succeed it in that order.
+    The job's validators name the `members` that found the swarm at `first_step`, and draw their order by lot. The first
+    leads, and the others succeed it in that order. The validators check every step, and start a swarm with another ID
+    when this one fails. A step that they refuse stalls the job and convicts nobody, so members vote only for steps that
+    would pass the check. `TrustedPeers` documents the other attributes.
     """
 
     members: tuple[str, ...]
@@ -66,12 +88,19 @@ class Roster:
     allows_takeover = False  # one signature would let any trainer void the others' steps
 
     def accepts_founders(self, members: Sequence[str]) -> bool:
+        """Return whether `members` are exactly the trainers on the roster, in its order but from any start."""
         return members[0] in self.members and tuple(members) == self._led_by(members[0])
 
     def are_enough_to_found(self, present: Set[str], min_members: int) -> bool:
+        """Return whether a majority of the trainers on the roster is `present`. `min_members` is ignored."""
         return 2 * len(present & set(self.members)) > len(self.members)
 
     def choose_founders(self, present: Set[str], min_members: int, turn: int) -> tuple[str, ...]:
+        """Return all trainers on the roster, beginning with the one whose turn it is to found and lead the swarm.
+
+        `turn` counts the timeouts since a majority was first present. Before the first, the result is empty unless all
+        trainers are present.
+        """
         # A member that is absent from the genesis must join again, so a slow starter is given one turn to appear.
         if turn == 0 and not set(self.members) <= present:
             return ()
@@ -80,6 +109,7 @@ class Roster:
         return self._led_by(proposers[max(0, turn - 1) % len(proposers)])
 
     def may_propose_genesis(self, proposer: str, present: Set[str], turn: int) -> bool:
+        """Return whether it is, or has been, the turn of `proposer` to found and lead the swarm."""
         # Otherwise the lead would go to whoever proposes first.
         return proposer in self._proposers(present, turn)
 
@@ -99,13 +129,16 @@ class Roster:
         return (*members[first:], *members[:first])
 
     def explain_wait_to_found(self, found: int, min_members: int) -> str:
+        """Return a message that tells the user why the paid job's swarm has not formed yet."""
         return "waiting for the trainers on the roster; validators replace them if they stall"
 
     def may_vote_for_step(self, *, is_synced: bool, is_finished: bool) -> bool:
+        """Return whether a trainer may vote for a step: only if it has applied its whole log, and steps remain."""
         # Until it has applied the last step, a member cannot tell whether the leader names the true state.
         return is_synced and not is_finished
 
 
 MembershipPolicy = TrustedPeers | Roster
+"""The rules for who may found and restart a swarm, and what members accept from each other. All use the same one."""
 
 TRUSTED_PEERS = TrustedPeers()

@@ -1,4 +1,4 @@
-"""Hash-chained log records: committed steps and view changes.
+"""The records of a swarm's hash-chained log, training steps and changes of members, and the signatures in them.
 
 The canonical encoding is msgpack with sorted keys. A record's digest is the SHA-256 of that encoding.
 """
@@ -18,15 +18,18 @@ Range = tuple[int, int]
 Ranges = tuple[Range, ...]
 Count = Annotated[int, msgspec.Meta(ge=0, lt=2**62)]
 ShortBytes = Annotated[bytes, msgspec.Meta(max_length=64)]
-"""A digest, a signature or an attachment."""
+"""At most 64 bytes from another peer: a digest, a signature or an attachment."""
 
 GENESIS_VIEW = 0
 EPOCH_VIEWS = 2**32
-"""Each epoch numbers its views from its own multiple of this, so view numbers are ordered across epochs."""
+"""The membership lists (views) per epoch. Epoch e numbers its views from e times this, so later epochs sort higher."""
 TAKEOVER_ATTEMPT = -1
-"""The attempt number that marks a takeover. Paxos never uses it."""
+"""The ballot number of a record with which one member restarts a swarm that has lost its majority.
+
+Paxos never uses it.
+"""
 STAND_IN_VIEW = 2
-"""View size at which a new incarnation may vote for its predecessor, provided the other member has not restarted."""
+"""The swarm size at which a restarted member may vote in place of its previous process, unless the other restarted."""
 NO_DIGEST = b""
 MAX_ATTACHMENT_BYTES = 64
 _SIGNATURE_BYTES = 64
@@ -35,9 +38,10 @@ _MEMBER_BYTES = 704
 
 
 class MembershipView(msgspec.Struct, frozen=True, array_like=True):
-    """Ordered voting `members`; the first is the leader.
+    """A numbered, ordered list of the members of a swarm, called a *view*. The first member is the leader.
 
-    `incarnations` distinguishes restarts of a peer, because a restarted process has lost its votes.
+    `incarnations` identifies each member's process, because a peer that restarts has forgotten its votes and must join
+    again.
     """
 
     number: int
@@ -46,38 +50,60 @@ class MembershipView(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def epoch(self) -> int:
-        """The epoch of this view, which only quorum recovery increases."""
+        """The epoch of this membership list. It increases only when a swarm is restarted after losing its majority."""
         return self.number // EPOCH_VIEWS
 
     @property
     def leader(self) -> str:
-        """The member that plans the steps."""
+        """The peer ID of the first member, which plans and proposes the training steps."""
         return self.members[0]
 
     @property
     def majority(self) -> int:
-        """The quorum size."""
+        """The number of members whose votes commit a log entry: more than half."""
         return len(self.members) // 2 + 1
 
     def proposer(self, attempt: int) -> str:
-        """Return the only member that may propose in `attempt`."""
+        """Return the only member that may propose a record in the Paxos ballot `attempt`."""
         return self.members[attempt % len(self.members)]
 
     def incarnation(self, peer: str) -> int | None:
-        """Return the incarnation of `peer` in this view, or None if it is not a member."""
+        """Return the number that identifies the process with which `peer` is a member, or None if it is none."""
         return self.incarnations[self.members.index(peer)] if peer in self.members else None
 
 
 class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
-    """A committed step: the single source of truth for sampling, audits and payment.
+    """The log record of one training step. Sampling, audits and payment all rely on it alone.
 
-    `contributors` is in summation order, as are `samples`, `clip_factors`, `contribution_digests`, `attachments` and
-    `contribution_signatures` (see `Commitment`). `ranges` also covers members that did not contribute, and `rejected`
-    gives the reason for each rejection. `state_digest` identifies the state before the step (empty if unknown).
-    `norms` holds the signed L2 norm of each contribution, from which the clip factors follow.
-    `shares` holds the relative size of each owner's shard; if empty, all are equal. `sum_signatures` holds the
-    owners' signatures of the result's `shards`, in order (see `reduction.find_unsigned_owners`). `shard_limits` holds
-    the largest L2 norm of each of those shards; if empty, only the whole result is bounded (see `tensor.bounds`).
+    The tuples from `samples` to `contribution_signatures`, and `norms` and `attachments`, have one element for each of
+    the `contributors`.
+
+    Attributes:
+        swarm: The swarm's ID.
+        height: The record's index in the log.
+        view: The number of the membership list that committed it.
+        attempt: The Paxos ballot in which it was first proposed.
+        step: The training step, counted from 0.
+        members: The peer IDs of the members.
+        incarnations: The number that identifies each member's process.
+        ranges: The sample positions that were assigned to each peer, including those whose gradients do not count.
+        size: The number of elements in a gradient.
+        contributors: The peers whose gradients count, in the order of summation.
+        samples: The number of samples behind each gradient.
+        clip_factors: The factor, at most 1, by which each gradient is scaled down. It follows from the `norms`.
+        contribution_digests: The digest of each gradient.
+        contribution_signatures: Each contributor's signature; see `Commitment`.
+        rejected: Why a peer's gradient was rejected, by peer ID.
+        owners: The members that each summed one slice of the gradients.
+        state_digest: The digest of the training state before the step, or empty if it is unknown.
+        previous_digest: The digest of the previous record.
+        codec: The wire format to which gradients and the result are quantized.
+        result_digest: The digest of the averaged gradient. It is empty in the leader's first proposal.
+        norms: The signed L2 norm of each gradient.
+        shares: The relative size of each owner's slice. If empty, all are equal.
+        sum_signatures: The owners' signatures of their slices, in the order of `shards`.
+        attachments: The bytes that the workload had each contributor sign with its gradient.
+        shard_limits: The largest L2 norm of each of the `shards`. If empty, only the whole result is bounded.
     """
 
     swarm: bytes
@@ -108,34 +134,48 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
 
     @property
     def weights(self) -> tuple[float, ...]:
-        """The weight of each contribution in the result."""
+        """The factor of each contributor's gradient in the step's average: its share of samples times its clipping."""
         return weights(self.samples, self.clip_factors)
 
     @property
     def shards(self) -> Mapping[str, Range]:
-        """The range of the result that each owner summed, in order. Owners of empty shards are omitted."""
+        """The element range of the averaged gradient that each member summed, by peer ID. Empty ranges are omitted."""
         return shards(self.size, self.owners, self.shares)
 
     @property
     def proposal(self) -> "StepRecord":
-        """The record without the fields that voters add."""
+        """This record as the leader proposed it: without the result's digest and the signatures of the sums."""
         return msgspec.structs.replace(self, result_digest=NO_DIGEST, sum_signatures=())
 
     def norm_of(self, peer: str) -> float:
-        """Return the norm that a contributor declared."""
+        """Return the L2 norm that the contributor `peer` has signed for its gradient."""
         return self.norms[self.contributors.index(peer)]
 
     def has_assigned_samples(self) -> bool:
-        """Return whether each contributor counts exactly the samples that it was assigned."""
+        """Return whether each contributor's gradient counts for exactly as many samples as were assigned to it."""
         return self.samples == tuple(count_samples(self.ranges.get(peer, ())) for peer in self.contributors)
 
     def is_clipped_correctly(self, slack: float, max_norm: float) -> bool:
-        """Return whether the clip factors follow from the norms, so that the leader did not choose them."""
+        """Return whether the gradients' clip factors follow from their signed norms, so that no leader chose them.
+
+        `slack` and `max_norm` are the job's settings for `vectors.clip_factors`.
+        """
         return self.clip_factors == clip_factors(self.norms, self.samples, slack, max_norm)
 
 
 class ViewRecord(msgspec.Struct, frozen=True, tag="view", kw_only=True):
-    """A membership change committed by the previous view. `removed` maps peers to reasons; `step` is the next step."""
+    """The log record of a change of members, which the previous members commit.
+
+    Attributes:
+        swarm: The swarm's ID.
+        height: The record's index in the log.
+        view: The number of the membership list that committed it.
+        attempt: The Paxos ballot in which it was first proposed.
+        step: The next training step.
+        next: The new members.
+        removed: Why each former member was removed, by peer ID.
+        previous_digest: The digest of the previous record.
+    """
 
     swarm: bytes
     height: int
@@ -148,7 +188,10 @@ class ViewRecord(msgspec.Struct, frozen=True, tag="view", kw_only=True):
 
     @property
     def takes_over(self) -> bool:
-        """Whether the record starts an epoch, which voids any later commits of the previous epoch."""
+        """Whether one member restarts the swarm with this record, after the majority was lost.
+
+        That starts a new epoch, which voids whatever the previous members commit later.
+        """
         return self.next.epoch > self.view // EPOCH_VIEWS
 
 
@@ -158,22 +201,25 @@ _encoder = msgspec.msgpack.Encoder(order="deterministic")
 
 
 def count_samples(ranges: Ranges) -> int:
-    """Return the number of samples in `ranges`."""
+    """Return the number of sample positions in a tuple of half-open `(start, stop)` ranges."""
     return sum(max(0, stop - start) for start, stop in ranges)
 
 
 def encode(record: Record) -> bytes:
-    """Return the canonical encoding."""
+    """Return the canonical msgpack encoding of a log record, which is the same on every machine."""
     return _encoder.encode(record)
 
 
 def digest(record: Record) -> bytes:
-    """Return the SHA-256 of the canonical encoding."""
+    """Return the SHA-256 of a log record's canonical encoding, by which votes and later records refer to it."""
     return hashlib.sha256(encode(record)).digest()
 
 
 def check_well_formed(record: Record) -> None:
-    """Raise InvalidRecordError unless the record is valid in isolation."""
+    """Raise InvalidRecordError unless a log record is consistent in itself and not oversized.
+
+    No signature is checked.
+    """
     if isinstance(record, StepRecord):
         _check_step(record)
         peers = len(record.members)
@@ -190,7 +236,7 @@ def check_well_formed(record: Record) -> None:
 def genesis(
     swarm: bytes, members: tuple[str, ...], incarnations: tuple[int, ...], attempt: int, step: int = 0
 ) -> ViewRecord:
-    """Build the first record of a log: view 1, which all its members must sign."""
+    """Build the first record of a swarm's log, which names its founding `members` and its first training `step`."""
     return ViewRecord(
         swarm=swarm,
         height=0,
@@ -209,7 +255,10 @@ def _check_view(view: MembershipView) -> None:
 
 
 def are_valid_owners(owners: Sequence[str], shares: Sequence[int], members: Collection[str]) -> bool:
-    """Return whether the owners are one or more distinct members, with positive shares if any are given."""
+    """Return whether `owners`, the peers that each sum a slice of the gradients, are one or more distinct `members`.
+
+    `shares`, the relative sizes of their slices, must be empty or have a positive number for each.
+    """
     distinct = 0 < len(owners) == len(set(owners) & set(members))
     return distinct and len(shares) in {0, len(owners)} and all(share > 0 for share in shares)
 
@@ -242,11 +291,22 @@ def _check_step(record: StepRecord) -> None:
 
 
 class Commitment(msgspec.Struct, frozen=True, array_like=True):
-    """Signed commitment to a contribution, made before sending it.
+    """A member's signed description of its gradient for one step, which is sent with every slice of that gradient.
 
-    `chunks` holds the chunk digests. `state` is the digest of the state it was computed from (empty if unknown). It is
-    signed, so that a correct gradient of a planted or forked state cannot pass for a false gradient of the true one.
-    The L2 `norm` is signed so that nobody else can have the contribution clipped. The `attachment` is the workload's.
+    Attributes:
+        swarm: The swarm's ID.
+        step: The training step.
+        peer: The member's peer ID.
+        incarnation: The number that identifies the member's process.
+        ranges: The sample positions that were assigned to it.
+        samples: The number of samples behind the gradient.
+        size: The number of elements in the gradient.
+        chunks: The digest of each chunk of the gradient.
+        signature: The member's signature of `message()`.
+        state: The digest of the training state that the gradient is of, or empty if unknown. It is signed, so that a
+            correct gradient of a planted or forked state cannot pass for a false gradient of the true one.
+        norm: The gradient's L2 norm. It is signed, so that nobody else can have the gradient clipped.
+        attachment: Bytes of the workload's choice.
     """
 
     swarm: bytes
@@ -265,11 +325,14 @@ class Commitment(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def digest(self) -> bytes:
-        """The digest of the whole vector."""
+        """The digest of the whole gradient, which follows from the digests of its chunks."""
         return combine(self.size, self.chunks)
 
     def message(self) -> bytes:
-        """Return the signed bytes, which can be reconstructed from the step record."""
+        """Return the bytes that the member signs for its gradient.
+
+        An auditor can rebuild them from the step's record.
+        """
         fields = (self.swarm, self.step, self.peer, self.incarnation, self.ranges, self.samples, self.digest)
         return commitment_message(*fields, self.state, norm=self.norm, attachment=self.attachment)
 
@@ -287,7 +350,7 @@ def commitment_message(  # noqa: PLR0917 - the order is the one in which the fie
     norm: float = 0.0,
     attachment: bytes = b"",
 ) -> bytes:
-    """Return the bytes that `peer` signs to commit to a contribution."""
+    """Return the bytes that `peer` signs to vouch for its gradient in a step. `Commitment` explains the arguments."""
     return _encoder.encode(
         ("hydra-contribution/4", swarm, step, peer, incarnation, ranges, samples, digest, state, norm, attachment)
     )
@@ -296,11 +359,12 @@ def commitment_message(  # noqa: PLR0917 - the order is the one in which the fie
 def find_valid_signers(
     record: StepRecord, verify: Callable[[str, bytes, bytes], bool], *, allow_unknown_state: bool = False
 ) -> set[str]:
-    """Return the contributors that signed what a well-formed record says about them, including its state.
+    """Return the contributors to a step whose signatures match what its record says about their gradients.
 
     Args:
-        verify: Checks a peer's signature, given the peer, the message and the signature.
-        allow_unknown_state: Also accept contributions that name no state, for workloads that do not always know it.
+        record: A well-formed record.
+        verify: Checks a peer's signature, given the peer ID, the message and the signature.
+        allow_unknown_state: Whether to accept a signature that names no training state instead of the record's.
     """
     states = (record.state_digest, NO_DIGEST) if allow_unknown_state else (record.state_digest,)
     signers = set()

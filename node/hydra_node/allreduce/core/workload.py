@@ -1,4 +1,4 @@
-"""Interface between the all-reduce and the training code."""
+"""The interface between the all-reduce and the training code, which supplies gradients and applies their average."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
@@ -13,13 +13,14 @@ from hydra_node.p2p.transport.frames import Buffer
 
 @dataclass(frozen=True, slots=True)
 class Contribution:
-    """One member's input to one all-reduce.
+    """One member's input to one all-reduce: its gradient, and the number of samples behind it.
 
     Attributes:
-        vector: Mean gradient, float32 of shape `(n,)`. Not copied: do not modify it until the step is applied.
-        samples: Local batch size, which weights the vector in the mean.
-        telemetry: Timings that the leader uses to plan later steps.
-        attachment: At most 64 opaque bytes, which are signed with the contribution and kept in the step's record.
+        vector: The mean gradient, float32 of shape `(n,)`. It is not copied: do not modify it until the step is
+            applied.
+        samples: The local batch size, which weights the vector in the mean.
+        telemetry: The timings that the leader uses to plan later steps.
+        attachment: At most 64 opaque bytes, which are signed with the gradient and kept in the step's record.
     """
 
     vector: Vector
@@ -30,12 +31,12 @@ class Contribution:
 
 @dataclass(frozen=True, slots=True)
 class CommittedStep:
-    """A step committed by a quorum.
+    """A training step on which a majority of the swarm has agreed, as the training code receives it.
 
     Attributes:
-        record: Log record with the contributors, weights and digests.
-        commit_proof: The quorum's signed votes for the record.
-        result: Weighted mean of the contributions, as little-endian float32 bytes.
+        record: The log record with the contributors, weights and digests.
+        commit_proof: The majority's signed votes for the record.
+        result: The weighted mean of the members' gradients, as little-endian float32 bytes.
     """
 
     record: StepRecord
@@ -44,12 +45,12 @@ class CommittedStep:
 
     @property
     def step(self) -> int:
-        """The zero-based step number."""
+        """The number of the training step, counted from 0."""
         return self.record.step
 
     @property
     def vector(self) -> Vector:
-        """The result as a read-only float32 array of shape `(n,)`."""
+        """The step's averaged gradient, as a read-only float32 array of shape `(n,)`."""
         vector = from_bytes(self.result)
         vector.flags.writeable = False
         return vector
@@ -57,27 +58,28 @@ class CommittedStep:
 
 @dataclass(frozen=True, slots=True)
 class StepConstraints:
-    """Constraints that the next step must satisfy. This base class accepts any plan.
+    """What the training code requires of the next step, so that members can refuse a leader's invalid plan.
 
-    They depend only on the log, so members can validate a proposal while the workload still applies earlier steps.
+    This base class accepts any assignment of samples. The constraints depend only on the log, so members can validate a
+    proposal while the training code still applies earlier steps.
 
     Attributes:
-        size: Required number of elements in the result; 0 accepts any size.
-        extra_steps: Steps by which the run is longer than requested, because they repeated missed work.
+        size: The required number of elements in the averaged gradient; 0 accepts any size.
+        extra_steps: The steps by which the run is longer than requested, because they repeated missed work.
     """
 
     size: int = 0
     extra_steps: int = field(default=0, kw_only=True)
 
     def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str]) -> "StepConstraints":
-        """Validate a step and return the constraints for its successor.
+        """Check that a step's assignment of samples is valid, and return the constraints on the step after it.
 
         Args:
-            ranges: Half-open sample ranges assigned to each peer.
-            contributors: Peers whose contributions are included.
+            ranges: The half-open sample ranges that are assigned to each peer.
+            contributors: The peers whose gradients count in the step.
 
         Raises:
-            HydraError: If the workload could not apply this step.
+            HydraError: The training code could not apply this step.
         """
         return self
 
@@ -86,59 +88,61 @@ UNCONSTRAINED = StepConstraints()
 
 
 class Workload(Protocol):
-    """Training callbacks invoked by the all-reduce. Calls never overlap, except `state` with `contribute`."""
+    """The training code behind the all-reduce: it plans steps, computes gradients and applies their average.
+
+    Calls never overlap, except that `state` may run during `contribute`.
+    """
 
     @property
     def constraints(self) -> StepConstraints:
-        """The constraints on the step that follows the current state."""
+        """The requirements that the next training step must meet, given the current training state."""
 
     def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> Mapping[str, Ranges]:
-        """Assign samples to members. Called only on the leader.
+        """Divide the samples of a training step among the members. It is called only on the leader.
 
         Args:
-            step: Step to plan.
-            members: Peer IDs in view order.
-            telemetry: Latest timings of the members that have reported any.
+            step: The step to plan.
+            members: The members' peer IDs, beginning with the leader's.
+            telemetry: The latest timings of the members that have reported any.
 
         Returns:
             Half-open `(start, stop)` ranges of sample positions, by peer ID.
         """
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
-        """Compute this member's contribution.
+        """Compute this member's gradient for a training step.
 
         Args:
-            step: Current step; all earlier steps have been applied.
-            ranges: Half-open ranges of sample positions in the local batch.
+            step: The current step. All earlier steps have been applied.
+            ranges: The half-open ranges of sample positions in the local batch.
 
         Returns:
             The mean gradient, or a zero vector with zero samples if `ranges` is empty.
         """
 
     async def apply(self, committed: CommittedStep) -> bytes:
-        """Apply a step. Called once per step, in order.
-
-        Args:
-            committed: The step and its all-reduce result.
+        """Update the model with the averaged gradient of a committed step. It is called once per step, in order.
 
         Returns:
-            The 32-byte digest of the new state.
+            The 32-byte digest of the new training state.
         """
 
     async def state(self) -> tuple[int, Buffer]:
-        """Snapshot the training state. Copy it off the event loop; the next `apply` waits for this call.
+        """Serialize the whole training state, for a checkpoint or for a peer that joins.
+
+        Copy it off the event loop. The next `apply` waits for this call.
 
         Returns:
-            The next step and a serialized copy of the full state before it.
+            The number of the next step, and a copy of the state before it.
         """
 
     async def restore(self, step: int, state: memoryview) -> bytes | None:
-        """Load a snapshot.
+        """Replace the training state with one that `state()` has serialized.
 
         Args:
-            step: Next step to run.
-            state: Bytes from `state()`, possibly from an untrusted peer. The workload takes ownership of the buffer.
+            step: The next step to run.
+            state: The bytes, which may come from an untrusted peer. The workload takes ownership of the buffer.
 
         Returns:
-            The digest of the restored state, or None if unknown.
+            The digest of the restored state, or None if it is unknown.
         """

@@ -1,4 +1,7 @@
-"""How a replica that is behind gets entries, snapshots and its own checkpoint, and how it serves them to others."""
+"""How a peer that is behind gets the log entries or the training state that it lacks, and serves them to others.
+
+A peer that follows the log without a vote is a *learner*, and the peer from which it downloads is its *donor*.
+"""
 
 import logging
 import math
@@ -23,15 +26,16 @@ log = logging.getLogger(__name__)
 
 MIN_TIMEOUT_HEARTBEATS = 4
 MAX_TIMEOUT_HEARTBEATS = 600
-"""Backoff cap, in heartbeats: donors that are themselves waiting for a quorum may stay silent for hours."""
+"""The longest wait for requested log entries, in heartbeats. A peer that awaits a majority may be silent for hours."""
 
 
 class Learner:
-    """Follows one donor at a time, preferably not the leader, and replaces it if it is unresponsive or faulty.
+    """Downloads the log entries that a joining peer has missed, and asks for its admission once it has caught up.
 
-    One request is in flight at a time. The donor responds with a batch of entries and pushes later commits. The learner
-    asks the leader for admission once it can fetch the rest within `min_timeout`. Until it is a member, it also asks
-    the leader to wait for it between steps (`FlowControl`).
+    It follows one peer, its *donor*, at a time. It prefers one that is not the leader, and replaces one that is
+    unresponsive or faulty. One request is in flight at a time; the donor responds with a batch of entries and pushes
+    later commits. The learner asks the leader for admission once it can fetch the rest within `min_timeout`. Until it
+    is a member, it also asks the leader to wait for it between steps (`FlowControl`).
     """
 
     def __init__(self, context: Context, transfer: StateTransfer) -> None:
@@ -48,7 +52,7 @@ class Learner:
         self._receiving: dict[str, int] = {}  # the bytes of the entries in transit, by sender
 
     def on_heartbeat(self, log: Log, status: Status, now: float) -> None:
-        """Poll the donor, which renews the subscription, and switch donors after a timeout."""
+        """Ask the peer that serves the log for further entries, and switch to another one if it has timed out."""
         if log.view.epoch != self._epoch:
             # A new epoch has an active member, so reset the backoff.
             self._epoch = log.view.epoch
@@ -94,7 +98,7 @@ class Learner:
             self._context.send(sorted(self._leaders(outgrown or log)), msgspec.structs.replace(status, pause=True))
 
     def advance(self, log: Log, status: Status, now: float) -> None:
-        """Request missing entries, and admission to the view once nearly caught up."""
+        """Request the log entries that are still missing, and ask the leader for admission once nearly caught up."""
         missing = math.inf if self._donor_height is None else self._donor_height - log.height
         if missing > 0:
             self._request_entries(status, now)
@@ -115,20 +119,24 @@ class Learner:
         return context.synced and (is_trusted or is_awaited)
 
     def on_receiving(self, peer: str, size: int, now: float) -> None:
-        """Record that entries from `peer` are in transit; requesting them elsewhere would only delay them."""
+        """Note that `size` bytes of log entries from `peer` are in transit, so that they are not requested again."""
         self._receiving[peer] = size
         # A push counts as a response. If it were requested as well, the donor would send it twice.
         if peer == self._donor and self._requested_at is None:
             self._requested_at = now
 
     def on_received(self, peer: str, now: float) -> None:
-        """Record the arrival of a result."""
+        """Note that a step's result has arrived from `peer`, and how long its download took."""
         if peer == self._donor and self._requested_at is not None:
             self._result_seconds = now - self._requested_at
         self._receiving.pop(peer, None)
 
     def observe(self, sender: str, donor_height: int, log: Log, grew: bool, now: float) -> None:
-        """Record the donor's height, and complete the pending request unless the message is merely a push."""
+        """Note how far the log of the serving peer `sender` reaches, and complete an answered request.
+
+        `grew` says whether the message extended the local log. One that did not, from a sender that is ahead, was
+        merely a push.
+        """
         if sender != self._donor:
             return
         self._donor_height = donor_height
@@ -137,18 +145,22 @@ class Learner:
             self._requested_at = None
 
     def follow(self, peer: str, duration: float) -> None:
-        """Follow the donor of a snapshot that took `duration` seconds; it retains the subsequent entries."""
+        """Download the next log entries from `peer`, which has just served a snapshot in `duration` seconds.
+
+        That peer retains the entries that follow its snapshot.
+        """
         self._previous = self._donor = peer
         self._donor_height = self._requested_at = None
         # A result is no larger than a snapshot, and a premature retry would only delay it.
         self._timeout = max(self._timeout, duration)
 
     def observe_height(self, height: int) -> None:
-        """Record that the swarm has reached `height`."""
+        """Note that the swarm's log has reached `height`, so that the entries up to there are requested."""
         if self._donor_height is not None:
             self._donor_height = max(self._donor_height, height)
 
     def on_peer_down(self, peer: str) -> None:
+        """Stop waiting for log entries from a disconnected peer, so that the next heartbeat chooses another source."""
         self._receiving.pop(peer, None)
         if peer == self._donor:
             self._donor = self._requested_at = None
@@ -159,7 +171,7 @@ class Learner:
             self._context.send((self._donor,), msgspec.structs.replace(status, follow=True, ask=True))
 
     def distrust(self, peer: str) -> None:
-        """Permanently exclude a donor that sent invalid data."""
+        """Never download log entries or snapshots from `peer` again, because it has sent invalid data."""
         self._transfer.distrusted.add(peer)
         self.on_peer_down(peer)
 
@@ -185,7 +197,11 @@ class Learner:
 
 
 class CatchUp:
-    """Connects the replica with its `Learner`, which fetches entries, its `StateTransfer` and its `Donor`."""
+    """Brings a peer that is behind up to date from log entries, a snapshot or a checkpoint, and serves others.
+
+    It routes messages to the `Learner`, which fetches entries, the `StateTransfer`, which fetches snapshots, and the
+    `Donor`, which serves both.
+    """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -194,6 +210,7 @@ class CatchUp:
         self.learner = Learner(replica.context, replica.transfer)
 
     def receive(self, sender: str, message: msg.CatchUpMessage, local_log: Log, now: float) -> None:
+        """Handle a message that requests or delivers log entries or a snapshot of the training state."""
         replica = self._replica
         if isinstance(message, msg.BytesMessage | msg.Behind):
             replica.saw_active_member(now)  # other restarted peers send only heartbeats and requests
@@ -223,7 +240,7 @@ class CatchUp:
         return self._replica.is_member or self._replica.stands_in
 
     def serve_entries(self, peer: str, height: int, local_log: Log) -> None:
-        """Answer a request for the entries from `height`."""
+        """Answer `peer`'s request for the log entries from index `height` on."""
         may_serve = self._may_serve
         if height >= local_log.height and not self._context.policy.allows_takeover:
             # Two stand-ins with equal logs must not take each other for an active swarm.
@@ -231,7 +248,10 @@ class CatchUp:
         self._replica.donor.send_entries(local_log, peer, height, may_serve)
 
     def on_later_height(self, height: int, local_log: Log, now: float) -> None:
-        """Follow up a consensus message from ahead, whose sender sees this learner in a view that it has yet to get."""
+        """Request the log up to `height` after a consensus message for that position has reached a joining peer.
+
+        Such a message means that its sender already counts this peer as a member.
+        """
         if self._replica.is_learner:
             self.learner.observe_height(height)
             self.learner.advance(local_log, self._replica.status(local_log), now)
@@ -259,7 +279,7 @@ class CatchUp:
     # states
 
     def on_state_updated(self, event: ev.Applied | ev.Restored, now: float) -> None:
-        """Compare the workload's new state with the log, and let a learner go on."""
+        """After the workload has applied a step or a snapshot, compare its state with the log and go on catching up."""
         context = self._context
         local_log = self._replica.log
         self._transfer.finish_update(event.state_digest)
@@ -275,7 +295,7 @@ class CatchUp:
             self.learner.advance(local_log, self._replica.status(local_log), now)
 
     def on_restore_failed(self, now: float) -> None:
-        """Request another snapshot; the workload has no valid state until it arrives."""
+        """Request a snapshot from another peer, because the workload could not load the last one."""
         self._replica.swarm_seen_at = None
         donor = self._transfer.fail_update()
         if donor is not None:
@@ -284,7 +304,10 @@ class CatchUp:
             self._transfer.resync(self._replica.peers, now)
 
     def resume_from_checkpoint(self, checkpoint: Buffer, now: float) -> None:
-        """Resume from a previous incarnation's checkpoint, as a learner, because that incarnation's votes are lost."""
+        """Load the log position and training state that this peer saved before a restart. An invalid one is ignored.
+
+        The peer must join the swarm again, because the votes of its previous process are lost.
+        """
         try:
             proof, state = msg.unpack_state((memoryview(checkpoint),))
             checkpoint_log = self._context.log_from_proof(proof)

@@ -1,4 +1,4 @@
-"""Adaptive heartbeat failure detector."""
+"""Decides which members of a swarm are down, from the gaps between their messages."""
 
 from collections.abc import Collection
 
@@ -6,17 +6,20 @@ from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.record import MembershipView
 
 MAX_MISSED_HEARTBEATS = 3
-"""A member is suspected after this multiple of its usual gap between messages."""
+"""A member is considered down once it has been silent for this multiple of its usual gap between messages."""
 GAP_DECAY = 0.99
-"""Per-message decay of the longest observed gap."""
+"""The factor by which the longest observed gap between a member's messages shrinks with each further message."""
 
 
 class FailureDetector:
-    """Maintains `context.down`: members that timed out or restarted.
+    """Decides which members of the swarm have timed out or restarted, and keeps them in `context.down`.
 
-    The timeout adapts to observed gaps: three heartbeat intervals on an idle machine, more under load, and at most
-    `failure_timeout` (but see `CollectiveOptions.grace`). `wake_at` is the next deadline and `now` the time of
-    the latest event.
+    The timeout adapts to the observed gaps between messages: three heartbeat intervals on an idle machine, more under
+    load, and at most `failure_timeout` (but see `CollectiveOptions.grace`).
+
+    Attributes:
+        now: The time of the latest event.
+        wake_at: The next time at which a member may time out.
     """
 
     def __init__(self, context: Context) -> None:
@@ -30,13 +33,16 @@ class FailureDetector:
         self.wake_at = float("-inf")
 
     def advance_clock(self, now: float) -> None:
-        """Advance the clock. Reset the timeouts after a local stall, which is no evidence of remote failure."""
+        """Set the current time. If this process itself has stalled, restart all timeouts, since no peer is to blame."""
         if now - self.now > self._context.options.heartbeat_interval * 1.5:
             self._last_seen = dict.fromkeys(self._last_seen, now)
         self.now = now
 
     def observe(self, peer: str, now: float) -> None:
-        """Record a message. Non-members and unwatched members send rarely, so their gaps are not tracked."""
+        """Note that a message has arrived from `peer`, and update the usual gap between its messages.
+
+        Peers that are not watched members send rarely, so their gaps are not tracked.
+        """
         if peer not in self._last_seen or peer in self._unwatched:
             return
         # Exclude outages from the estimate, so that the next failure is detected just as fast.
@@ -45,7 +51,10 @@ class FailureDetector:
         self._last_seen[peer] = now
 
     def enter(self, view: MembershipView, now: float) -> None:
-        """Track the members of `view`. New incarnations start out alive, with no history."""
+        """Start to track the members of `view`.
+
+        A member that is new or has restarted counts as alive, with no history.
+        """
         incarnations = dict(zip(view.members, view.incarnations, strict=True))
         known = {peer for peer, incarnation in incarnations.items() if incarnation == self._incarnations.get(peer)}
         known |= {peer for peer, incarnation in incarnations.items() if incarnation < self._restarted.get(peer, 0)}
@@ -56,22 +65,23 @@ class FailureDetector:
         self.wake_at = now
 
     def reset(self, now: float) -> None:
-        """Reset the timeouts on becoming a voter: peers had no reason to send heartbeats here before."""
+        """Restart all timeouts when this peer becomes a voter, since the others had no reason to send it heartbeats."""
         self._last_seen = dict.fromkeys(self._last_seen, now)
         self._gaps.clear()
 
     def watch(self, peers: Collection[str], now: float) -> None:
-        """Time out only these members. Those that were not watched before start with a full timeout."""
+        """Apply timeouts only to these members. Those that were not watched before start with a full timeout."""
         if resumed := self._unwatched.intersection(peers, self._last_seen):
             self._last_seen |= dict.fromkeys(resumed, now)
             self.wake_at = now
         self._unwatched = self._last_seen.keys() - set(peers)
 
     def is_watched(self, peer: str) -> bool:
+        """Return whether this member expects regular heartbeats from `peer`, and suspects it without them."""
         return peer not in self._unwatched
 
     def check_timeouts(self, view: MembershipView, now: float) -> bool:
-        """Mark timed-out members as down and return whether there are new ones."""
+        """Mark the members that have been silent for too long as down, and return whether there are new ones."""
         if now < self.wake_at:
             return False
         others = [peer for peer in view.members if peer != self._context.me and self.is_watched(peer)]
@@ -89,7 +99,7 @@ class FailureDetector:
         return self._last_seen.setdefault(peer, now) + max(timeout, min(options.grace, 2 * options.failure_timeout))
 
     def observe_incarnation(self, view: MembershipView, peer: str, incarnation: int) -> None:
-        """Mark a member as alive, or as down if a newer incarnation has replaced the one in the view."""
+        """Mark a member that has sent a message as alive, or as down if its `incarnation` shows a restart."""
         known = view.incarnation(peer)
         if known is None:
             return

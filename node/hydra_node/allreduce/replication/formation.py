@@ -1,4 +1,18 @@
-"""How a peer gets its first view: by founding a swarm, by being told of one, or by recovering a lost quorum."""
+"""How a peer gets into a swarm's log: by founding the swarm, by being told of it, or by restarting it.
+
+To found a swarm, one peer proposes the first list of members (the *genesis view*), and all of them sign it. A peer
+signs for one proposer at a time, until that proposer times out. Two sides of a partition may each form a swarm; when
+they reconnect, the one without commits yields. If `min_members` is at least two thirds of all eligible peers, at most
+one of two genesis views can have a quorum, because too many members of the other have signed again.
+
+Nobody proposes before it has looked up the other peers and heard from each. Peers announce themselves before that
+lookup, so of any two, at least one waits for the other. A peer that knows of a swarm answers with its genesis entry.
+
+In a paid job, a roster fixes the members and their order. So that none can block the rest, they take turns to propose,
+and a majority of signatures suffices after a timeout. A restarted member could then help to found a second swarm beside
+the first. So it also waits for those answers before it signs, and never signs if it lacks the training state at the
+roster's first step.
+"""
 
 import logging
 from collections.abc import Iterable, Sequence
@@ -20,13 +34,17 @@ log = logging.getLogger(__name__)
 
 
 ANSWER_TIMEOUTS = 6
-"""How long a discovered peer that is reachable but silent delays a proposal, in multiples of `failure_timeout`."""
+"""How long a discovered but silent peer delays the founding of a swarm, in multiples of `failure_timeout`."""
 TURN_TIMEOUTS = 4
-"""Length of a roster member's turn to propose, in multiples of `failure_timeout`."""
+"""How long each trainer of a paid job has to found the swarm before the next may, in multiples of `failure_timeout`."""
 
 
 class Bootstrap:
-    """Exchanges `Hello` with discovered peers; `entry` is set once the genesis view is committed."""
+    """Founds a swarm with the peers that were discovered: it greets them, and proposes or signs the first members.
+
+    Attributes:
+        entry: The first entry of the swarm's log, once this peer has proposed it and collected enough signatures.
+    """
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -48,10 +66,11 @@ class Bootstrap:
         self.entry: Entry | None = None
 
     def make_hello(self) -> Hello:
+        """Return the message with which this peer tells others that it is looking for the swarm."""
         return Hello(incarnation=self._context.incarnation)
 
     def on_discovered(self, peers: Sequence[str], now: float) -> None:
-        """Greet the new peers that a lookup has found, which may be none."""
+        """Greet the new peers that a search of the network has found, which may be none."""
         if self._policy.lets_anyone_found or not self._looked_up:
             # Strangers could otherwise hold up a roster for good, by announcing themselves one after another.
             self._awaited |= dict.fromkeys(peers, now)
@@ -59,7 +78,7 @@ class Bootstrap:
         self._context.send(peers, self.make_hello())
 
     def on_hello(self, sender: str, message: Hello, now: float) -> None:
-        """Record a live peer and respond if its incarnation is new."""
+        """Note that `sender` is looking for the swarm, greet it if it is new, and propose to found one if due."""
         known = self._last_seen.get(sender)
         self._last_seen[sender] = (message.incarnation, now)
         self._awaited.pop(sender, None)
@@ -68,6 +87,7 @@ class Bootstrap:
         self._propose(now)
 
     def on_peer_down(self, peer: str) -> None:
+        """Stop waiting for a disconnected peer, and drop a proposal to found the swarm that needs its signature."""
         self._last_seen.pop(peer, None)
         self._awaited.pop(peer, None)
         # A roster's proposal stands, or a member could reconnect again and again until its own turn came.
@@ -78,7 +98,10 @@ class Bootstrap:
             self._signed_for = None
 
     def on_genesis(self, sender: str, message: Genesis, now: float) -> None:
-        """Sign a genesis view that includes this member, unless it recently signed for another proposer."""
+        """Sign another peer's proposal to found a swarm, if it is valid and includes this peer.
+
+        This peer does not sign while it has recently signed for a different proposer.
+        """
         record = message.record
         if not isinstance(record, ViewRecord) or record.swarm != self._context.swarm or record.view != GENESIS_VIEW:
             return
@@ -102,7 +125,7 @@ class Bootstrap:
         return self._context.keys.sign(founding_ballot(record))
 
     def on_vote(self, sender: str, message: GenesisVote) -> None:
-        """Collect a signature, and announce the genesis entry once all members have signed."""
+        """Collect a signature for this peer's proposal to found the swarm, and announce it once all have signed."""
         record = self._proposed
         if record is None or message.digest != records.digest(record) or sender not in record.next.members:
             return
@@ -111,18 +134,21 @@ class Bootstrap:
         self._complete(record)
 
     def abandon(self, genesis: bytes) -> None:
-        """Start over after discarding the log, and with it the votes, that began with this digest."""
+        """Start to look for a swarm again, after discarding the log whose first record has the digest `genesis`."""
         self._abandoned.add(genesis)
         self.entry = None
 
     def has_abandoned(self, record: ViewRecord) -> bool:
-        """Return whether this incarnation is in `record` but has since left it or signed a different genesis view."""
+        """Return whether a swarm's first record names this process, which has since left or signed for another swarm.
+
+        Such a process must not vote in that swarm before it has joined anew.
+        """
         digest = records.digest(record)
         named = record.next.incarnation(self._me) == self._context.incarnation
         return named and (digest != self._signed_digest or digest in self._abandoned)
 
     def on_heartbeat(self, discovered: Iterable[str], now: float) -> None:
-        """Expire silent peers and retransmit `Hello` and any pending proposal."""
+        """Forget silent peers, greet the `discovered` ones again, and repeat the proposal to found the swarm."""
         self._context.send(tuple(discovered), self.make_hello())
         stale = now - self._options.failure_timeout
         self._last_seen = {peer: known for peer, known in self._last_seen.items() if known[1] >= stale}
@@ -182,7 +208,11 @@ class Bootstrap:
 
 
 class Formation:
-    """Runs `bootstrap` until the replica has a log, and `recovery` from then on."""
+    """Gets a peer into a swarm: by founding one, accepting another's first log entry, or restarting a stalled one.
+
+    It runs `bootstrap` until the peer has a log. From then on, it runs `recovery`, which acts if the swarm loses its
+    majority for good.
+    """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -192,12 +222,14 @@ class Formation:
         self._warned_of_restart = False
 
     def on_discovered(self, peers: Iterable[str], now: float) -> None:
+        """Remember the peers that a network search has found, and greet the new ones if there is no swarm yet."""
         new = set(peers) - self._context.discovered - {self._context.me}
         self._context.discovered |= new
         if self._replica.log is None:
             self.bootstrap.on_discovered(sorted(new), now)
 
     def receive(self, sender: str, message: msg.FormationMessage, now: float) -> None:
+        """Handle a message about finding, founding or restarting a swarm."""
         if isinstance(message, msg.Hello):
             self._on_hello(sender, message, now)
         elif self._replica.log is not None:
@@ -211,7 +243,10 @@ class Formation:
             self._replica.transfer.fetch_first_state(sender, now)
 
     def on_heartbeat(self, now: float) -> None:
-        """Repeat greetings and proposals while there is no log; with one, propose a takeover if it is due."""
+        """Repeat greetings and proposals while there is no swarm.
+
+        With one, propose its restart if its majority is lost.
+        """
         context = self._context
         local_log = self._replica.log
         if local_log is None:
@@ -223,7 +258,11 @@ class Formation:
                 self.recovery.propose(local_log, now)
 
     def on_rival_genesis(self, status: msg.Status, local_log: Log) -> None:
-        """Resolve competing genesis views: one that has no commits and no quorum yields."""
+        """React to a heartbeat from another swarm that has the same ID but was founded separately.
+
+        This peer abandons its own swarm if that has committed nothing and is not working, while the other has made
+        progress.
+        """
         role = self._replica.role
         if role is MemberRole.RESTARTED and not self._warned_of_restart:
             self._warned_of_restart = True

@@ -1,6 +1,7 @@
-"""Heartbeats. A `Status` signals liveness, tells peers what its sender is missing, and asks for admission.
+"""Periodic `Status` messages, which show that a peer is alive, say what it is missing, and ask for its admission.
 
-They repair message loss: peers compare positions and resend the difference (anti-entropy, Demers et al. 1987).
+They repair message loss: peers compare their positions in the log and resend the difference (anti-entropy, Demers et
+al. 1987).
 """
 
 import msgspec
@@ -15,15 +16,19 @@ from hydra_node.allreduce.replication.formation import Formation
 from hydra_node.allreduce.replication.replica import Replica
 
 MAX_MESH = 8
-"""The largest view in which all members watch each other. In a larger one, followers watch only the leader."""
+"""The largest swarm in which all members send heartbeats to each other. In a larger one, they watch only the leader."""
 IDLE_HEARTBEATS = 6
-"""Heartbeats at one height before a member probes peers outside its view."""
+"""The heartbeats without a new log entry after which a peer also contacts the discovered peers that are no members."""
 PROBE_HEARTBEATS = 20
-"""Heartbeats between unconditional probes for a new epoch, which a takeover may have begun elsewhere."""
+"""The heartbeats between two checks of whether a peer outside the swarm has taken it over in the meantime."""
 
 
 class Heartbeats:
-    """Sends this peer's status, runs the periodic tasks, and hands what others report to the part that needs it."""
+    """Sends this peer's heartbeats, runs its periodic retries, and acts on the heartbeats of other peers.
+
+    Attributes:
+        heights: The length of each peer's log, as the peer last reported it.
+    """
 
     def __init__(self, replica: Replica, formation: Formation, catch_up: CatchUp) -> None:
         self._replica = replica
@@ -40,7 +45,7 @@ class Heartbeats:
     # sending
 
     def beat(self, now: float) -> None:
-        """Do everything that is due once per heartbeat."""
+        """Send this peer's heartbeat, and run all retries and cleanups that are due once per heartbeat interval."""
         replica = self._replica
         replica.heartbeat_at = now + self._context.options.heartbeat_interval
         self._has_asked = False
@@ -59,7 +64,7 @@ class Heartbeats:
         replica.donor.on_heartbeat(now)
 
     def repair(self, slot: Slot, now: float) -> None:
-        """Send a status early if this member knows that it is missing data, at most once per heartbeat."""
+        """Send a heartbeat early if this member knows that it is missing data, at most once per heartbeat interval."""
         if self._context.needs_repair and not self._has_asked:
             self._has_asked = True
             self._send_status(slot, now)
@@ -110,7 +115,10 @@ class Heartbeats:
         )
 
     def on_shard_ack(self, sender: str, ack: msg.ShardAck, now: float) -> None:
-        """Report a finished upload at once, because the leader may plan the next step before the next heartbeat."""
+        """Note that a slice of this member's gradient has arrived. After the last, tell the leader the upload's speed.
+
+        That is done at once, because the leader may plan the next step before the next heartbeat.
+        """
         context = self._context
         slot = self._replica.slot
         signed = context.contribution
@@ -123,6 +131,7 @@ class Heartbeats:
     # receiving
 
     def receive(self, sender: str, status: msg.Status, local_log: Log, now: float) -> None:
+        """Handle another peer's heartbeat: note its state, and resend or request whatever one of the two is missing."""
         if status.incarnation == local_log.view.incarnation(sender):
             self._replica.saw_active_member(now)
         if status.genesis != local_log.genesis:
@@ -149,6 +158,7 @@ class Heartbeats:
         self._replica.detector.observe_incarnation(view, sender, status.incarnation)
         self.heights[sender] = status.height
         self._context.flow_control.observe(sender, height=status.height, asks_to_pause=status.pause, now=now)
+        # Speeds and suspicions count only from members of the same view, since anybody can send a heartbeat.
         if status.view == view.number and sender in view.members:
             self._context.speeds.report(sender, status.pace)
             if sender == view.leader:

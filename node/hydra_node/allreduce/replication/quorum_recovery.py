@@ -1,8 +1,9 @@
-"""Recovery of `TrustedPeers` after a majority of members restarted and lost their votes.
+"""Restarts a swarm of trusted peers after a majority of its members have restarted, and so lost their votes.
 
-Nobody can declare a peer permanently failed. But once every member of the view reports its incarnation, all can see
-that the view will never reach a quorum again. The most up-to-date peer then starts an epoch, in which old votes do
-not count. It asks all members before this *takeover*, but signs it alone, since they trust each other.
+Nobody can declare a peer permanently failed. But once every member reports its incarnation, the number that changes
+with each restart, all can see that the current members will never reach a quorum again. The most up-to-date peer then
+starts a new *epoch*, in which old votes do not count. It asks all members before this *takeover*, but signs it alone,
+since they trust each other.
 """
 
 from collections.abc import Iterable
@@ -15,13 +16,16 @@ from hydra_node.allreduce.core.messages import Genesis, GenesisVote, Status
 from hydra_node.allreduce.core.record import EPOCH_VIEWS, STAND_IN_VIEW, Record, ViewRecord
 
 DISCOVERY_TIMEOUT_FACTOR = 24
-"""Multiple of `failure_timeout` for which a restarted member waits for discovered peers that have not responded."""
+"""How long a restarted member waits for silent peers before it takes over, in multiples of `failure_timeout`."""
 MINUTE = 60 * 10**9
-"""One minute in nanoseconds, the unit of incarnations."""
+"""One minute in nanoseconds. A member's incarnation is the start time of its process in that unit."""
 
 
 class QuorumRecovery:
-    """Tracks peers' progress and collects their votes if this member is to found the next epoch."""
+    """Lets the most up-to-date peer take over a swarm that can never reach a majority again, because members restarted.
+
+    It tracks how far each peer's log reaches, and collects the others' consent if this peer is the one to take over.
+    """
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -35,18 +39,19 @@ class QuorumRecovery:
         self._excused: tuple[str, ...] = ()
 
     def observe(self, peer: str, status: Status, now: float) -> None:
+        """Remember a peer's latest heartbeat, which says whether it has restarted and how far its log reaches."""
         self._statuses[peer] = status, now
 
     def absent(self, log: Log, now: float) -> tuple[str, ...]:
-        """Return the members of the view with no recent heartbeat."""
+        """Return the members of the swarm from which no heartbeat has arrived recently."""
         present = {self._context.me, *self._present(now)}
         return tuple(peer for peer in log.view.members if peer not in present)
 
     def is_due(self, log: Log, discovered: Iterable[str], now: float, *, excuse_absent: bool = False) -> bool:
-        """Return whether the view has provably lost its quorum and this member should found the next epoch.
+        """Return whether the swarm has provably lost its majority, and this peer is the one that should take it over.
 
-        A freshly restarted member may be unaware of a later view, so it first waits for all `discovered` peers.
-        With `excuse_absent`, the members that are absent count as gone for good.
+        A freshly restarted member may be unaware of later members, so it first waits for all `discovered` peers. With
+        `excuse_absent`, the members that are absent count as gone for good.
         """
         self._started = now if self._started is None else self._started
         context = self._context
@@ -68,7 +73,7 @@ class QuorumRecovery:
         return all(((status.view, status.height), context.me) < (mine, peer) for peer, status in statuses.items())
 
     def propose(self, log: Log, now: float) -> None:
-        """Propose a new epoch to all members of the view, moving to a higher epoch after a timeout."""
+        """Ask all members to let this peer take over the swarm. After a timeout, it asks with a higher epoch number."""
         members = log.view.members
         record = self._proposed
         fresh = now < self._proposed_at + self._context.options.failure_timeout
@@ -85,7 +90,10 @@ class QuorumRecovery:
         self._context.send(members, Genesis(record=record))
 
     def on_proposal(self, sender: str, record: Record, log: Log) -> GenesisVote | None:
-        """Vote for `sender` as founder if its log is at least as up to date, for at most one record per epoch."""
+        """Return this peer's consent to `sender` taking over the swarm, or None to refuse it.
+
+        It consents if the sender's log is at least as up to date as its own, and to at most one record per epoch.
+        """
         if not self._context.policy.allows_takeover or not isinstance(record, ViewRecord) or not record.takes_over:
             return None
         records.check_well_formed(record)
@@ -101,7 +109,7 @@ class QuorumRecovery:
         return GenesisVote(digest=digest)
 
     def on_vote(self, sender: str, vote: GenesisVote, log: Log) -> Entry | None:
-        """Count a vote, and return the epoch's first entry once all members have agreed."""
+        """Count a member's consent to this peer's takeover, and return the takeover's log entry once all agree."""
         record = self._proposed
         if record is None or record.previous_digest != log.last_digest or vote.digest != records.digest(record):
             return None

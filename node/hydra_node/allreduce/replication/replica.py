@@ -1,4 +1,4 @@
-"""The replicated state machine: vote in the current slot, append its entry, apply it and open the next slot."""
+"""The replicated state machine: a peer votes on the next log entry, appends it, applies it, and moves on."""
 
 import logging
 from collections.abc import Callable
@@ -25,20 +25,23 @@ log = logging.getLogger(__name__)
 
 EARLY_HEIGHTS = 2  # how far ahead of the log a message may be and still be kept
 INCARNATION_MODULUS = 2**40
-"""Incarnations are start times in nanoseconds, so their remainders still distinguish restarts."""
+"""Bounds what is added to a process's ID after the clock has moved backward.
+
+The ID is a start time in nanoseconds, so its remainder still distinguishes restarts.
+"""
 
 
 class Replica:
-    """One peer's copy of the log, and its role in the current view.
+    """One peer's copy of the swarm's log, which it extends by voting, and whose steps it has the workload apply.
 
     It does not fetch what it has missed. It only tells `transfer` of each step, which notices a diverged state, and
-    `donor` of each entry, which forwards it to learners.
+    `donor` of each entry, which forwards it to the peers that are catching up.
 
     Attributes:
-        log: The replicated log; None until a swarm is formed or found.
-        proposer: The proposer of the current slot; None if this peer is not a voter.
+        log: The replicated log; None until a swarm is founded or found.
+        proposer: The Paxos proposer for the next entry; None if this peer has no vote.
         swarm_seen_at: After a restart from a checkpoint, when an active member was last heard from.
-        is_leaving: Whether the operator has asked this member to leave.
+        is_leaving: Whether the caller has asked this member to leave.
         heartbeat_at: When the next heartbeat is due. A peer that stops being a voter sends one at once.
     """
 
@@ -62,11 +65,12 @@ class Replica:
 
     @property
     def slot(self) -> Slot | None:
-        """The slot at the log's height, or None if this peer is not a voter."""
+        """The state of the vote on the next log entry, or None if this peer has no vote."""
         return None if self.proposer is None else self.proposer.slot
 
     @property
     def role(self) -> MemberRole:
+        """Where this peer stands in the swarm: for example catching up, taking part, or waiting for a majority."""
         context = self.context
         if context.is_banned(context.me):
             return MemberRole.EJECTED
@@ -84,20 +88,23 @@ class Replica:
 
     @property
     def is_member(self) -> bool:
-        """Whether this incarnation is in the current view."""
+        """Whether this process is a current member of the swarm.
+
+        After a restart, a peer is none until it has rejoined.
+        """
         return self.log is not None and self.log.view.incarnation(self.context.me) == self.context.incarnation
 
     @property
     def is_learner(self) -> bool:
-        """Whether this incarnation is outside the current view and wants to get in."""
+        """Whether this peer is not a member of the swarm, but wants to catch up and join."""
         return not self.is_member and not self.is_leaving
 
     @property
     def stands_in(self) -> bool:
-        """Whether this incarnation votes in place of a previous one whose votes were lost.
+        """Whether this peer has restarted, and may vote in place of its previous process, whose votes are lost.
 
-        This is safe only in a two-member view: the other member is in every quorum, so it knows every value that may
-        have been committed. Without it, a single crash would halt the swarm.
+        That is safe only in a swarm of two: the other member is in every quorum, so it knows every value that may have
+        been committed. Without this rule, a single crash would halt such a swarm.
         """
         if self.log is None or len(self.log.view.members) != STAND_IN_VIEW or self.is_leaving:
             return False
@@ -106,14 +113,15 @@ class Replica:
 
     @property
     def peers(self) -> tuple[str, ...]:
-        """The other members of the current view."""
+        """The peer IDs of the swarm's current members, without this peer's own."""
         return self.context.others(self.log.view.members) if self.log is not None else ()
 
     def has_in_view(self, peer: str) -> bool:
+        """Return whether `peer` is a current member of the swarm."""
         return self.log is not None and peer in self.log.view.members
 
     def status(self, local_log: Log) -> msg.Status:
-        """Return a heartbeat with this peer's position in the log, and what it is missing."""
+        """Return a heartbeat message with this peer's position in the log, and the data that it is missing."""
         status = msg.Status(
             incarnation=self.context.incarnation,
             genesis=local_log.genesis,
@@ -123,23 +131,26 @@ class Replica:
         return status if self.slot is None else _add_progress(self.slot, status, self.detector.now)
 
     def saw_active_member(self, now: float) -> None:
-        """Note that the swarm is running, so that a peer that has restarted from a checkpoint need not revive it."""
+        """Note that the swarm is running, so that a peer that resumed from a checkpoint knows it is not alone."""
         if self.swarm_seen_at is not None:
             self.swarm_seen_at = now
 
     # the log
 
     def adopt(self, new_log: Log, now: float) -> None:
-        """Continue from a log that a genesis entry, a checkpoint or a snapshot proves."""
+        """Replace this peer's log with one that a swarm's first entry, a checkpoint or a snapshot has proved."""
         self.log = new_log
         self._open_slot(new_log, now)
 
     def abandon(self) -> None:
-        """Discard the log and all votes."""
+        """Discard this peer's log and all its votes, so that it can join another swarm with the same ID."""
         self.log = self.proposer = None
 
     def receive(self, sender: str, message: msg.Fenced, local_log: Log, now: float) -> None:
-        """Route a member's message to the current slot. Keep those for the next heights, and drop stale ones."""
+        """Pass a consensus message to the vote on the next log entry.
+
+        Keep those for later entries, and drop stale ones.
+        """
         if local_log.height < message.height <= local_log.height + EARLY_HEIGHTS:
             self._early.add(sender, message, {*local_log.view.members, *self.context.joining})
             return
@@ -158,7 +169,7 @@ class Replica:
             self.proposer.slot.receive(sender, message, now)
 
     def forget(self, peer: str) -> None:
-        """Discard whatever `peer` has sent at this height, and abandon the current attempt."""
+        """Discard what `peer` has sent for the next log entry, and abandon the current attempt to commit that entry."""
         self.context.contributions.drop(peer)
         self._early.forget(peer)
         if self.proposer is not None:
@@ -166,7 +177,7 @@ class Replica:
             self.proposer.abandon()
 
     def drive(self, now: float) -> bool:
-        """Let the current slot and its proposer act, and return whether that committed an entry."""
+        """Advance the vote on the next log entry as far as possible, and return whether the entry is committed."""
         if self.proposer is None:
             return False
         slot = self.proposer.slot
@@ -183,7 +194,10 @@ class Replica:
         return False
 
     def advance(self, local_log: Log, entry: Entry, now: float) -> None:
-        """Act on the entry that was just appended, and move to the next height."""
+        """Act on the entry that was just appended to the log, by applying its step or change of members.
+
+        The entry is also forwarded to the peers that are catching up, and the vote on the next entry begins.
+        """
         if isinstance(entry.record, StepRecord):
             self._apply_step(entry.record, entry, now)
         else:
@@ -243,6 +257,7 @@ class Replica:
             context.down.discard(context.me)
         else:
             self.heartbeat_at = now
+        # The previous process is gone, so the view must change before training can go on.
         if self.stands_in:
             context.down.add(context.me)
         for sender, message in self._early.drain():
@@ -251,13 +266,13 @@ class Replica:
     # contributions
 
     def on_contributed(self, event: ev.Contributed, now: float) -> None:
-        """Sign this member's contribution, unless its step is committed or the workload's state is about to change."""
+        """Sign the gradient that the workload has computed, unless its step is over or the state is about to change."""
         if self.log is not None and event.step >= self.log.step and self.context.synced:
             self.context.contribution = sign_contribution(self.context, event, self._waited, self._send_seconds)
             self._contributed_at = now
 
     def measure_upload(self, now: float) -> None:
-        """Update this member's upload time and `Context.pace` from the acknowledgments of its contribution."""
+        """Update the estimate of this member's upload speed, from the acknowledgments of its latest gradient."""
         context = self.context
         signed = context.contribution
         if signed is None:
@@ -269,7 +284,7 @@ class Replica:
             context.speeds.report(context.me, min(MAX_SECONDS, seconds * len(signed.vector) / elements))
 
     def on_shard(self, sender: str, message: msg.Shard) -> None:
-        """Buffer a shard for the current step, or for the next one if its sender is ahead."""
+        """Store and acknowledge a slice of another member's gradient, if it is for the current step or the next one."""
         context = self.context
         slot = self.slot
         if message.relayed:

@@ -57,7 +57,7 @@ class _Follower:
 
 
 class Donor:
-    """Serves the `followers`, the peers that are catching up from this member."""
+    """Serves log entries and snapshots of the training state to the `followers`, the peers that are catching up."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -65,27 +65,31 @@ class Donor:
         self._awaiting_snapshot: set[str] = set()
 
     def on_heartbeat(self, now: float) -> None:
-        """Forget the followers that have gone silent."""
+        """Stop serving the peers that have gone silent while catching up, which frees the snapshots that they held."""
         for peer, follower in list(self.followers.items()):
             heartbeats = FOLLOWER_HEARTBEATS if follower.snapshot is None else READER_HEARTBEATS
             if now > follower.seen_at + heartbeats * self._context.options.heartbeat_interval:
                 del self.followers[peer]
 
     def on_peer_down(self, peer: str) -> None:
+        """Stop serving log entries or a snapshot to a disconnected peer."""
         self.followers.pop(peer, None)
         self._awaiting_snapshot.discard(peer)
 
     # entries
 
     def follow(self, peer: str, now: float) -> None:
-        """Subscribe a peer to new entries. It renews the subscription with every heartbeat."""
+        """Subscribe a peer that is catching up to new log entries. It renews the subscription with every heartbeat."""
         follower = self.followers.setdefault(peer, _Follower(now))
         # A reader stays alive by reading. Heartbeats alone must not pin a copy of the whole state in memory.
         if follower.snapshot is None:
             follower.seen_at = now
 
     def send_entries(self, log: Log, peer: str, height: int, is_member: bool) -> None:
-        """Send the entries from `height`, or `Behind` if the peer should take a snapshot instead."""
+        """Send `peer` a batch of log entries from index `height` on, or tell it that it should take a snapshot instead.
+
+        Unless this peer `is_member` of the swarm, it answers only if it has entries to send.
+        """
         entries = log.since(height, BATCH_BYTES)
         if not entries and not is_member:
             # Two learners must not mistake each other for the swarm.
@@ -107,7 +111,7 @@ class Donor:
         return backlog_bytes > BATCH_BYTES + STATE_BYTES_PER_PARAMETER * log.size
 
     def forward(self, log: Log, entry: Entry) -> None:
-        """Send a new entry to the followers that have all earlier ones, and unsubscribe those that now take part."""
+        """Send a newly committed entry to the subscribers that have all earlier ones; drop those that have joined."""
         record = entry.record
         # A follower drops an entry that does not extend its log, so sending it to the others would waste the uplink.
         caught_up = [peer for peer, follower in self.followers.items() if follower.next_height == record.height]
@@ -128,7 +132,7 @@ class Donor:
     # snapshots
 
     def request_snapshot(self, peer: str, log: Log, now: float) -> None:
-        """Offer `peer` the latest state, after asking the workload for a copy if there is none yet."""
+        """Offer `peer` a snapshot of the latest training state. If none is held yet, first ask the workload for one."""
         held = {follower.snapshot for follower in self.followers.values() if follower.snapshot is not None}
         # The step alone does not identify a snapshot: a takeover gives the same step another commit point.
         latest = next((each for each in held if each.commit_point is log.commit_point(log.step)), None)
@@ -142,7 +146,7 @@ class Donor:
             self._awaiting_snapshot.add(peer)
 
     def on_snapshot_taken(self, log: Log | None, step: int, state: memoryview, now: float) -> None:
-        """Offer the state before `step` to the peers that wait for it."""
+        """Offer the serialized training `state` from before `step` to the peers that have asked for a snapshot."""
         # Training went on during the copy, so the proof must be that of the copied step and not of the latest step.
         commit_point = log.commit_point(step) if log is not None else None
         if log is not None and commit_point is not None:
@@ -152,7 +156,7 @@ class Donor:
         self._awaiting_snapshot.clear()
 
     def on_read(self, peer: str, request: msg.ChunkRequest | msg.StateRelease, now: float) -> None:
-        """Send a chunk of the snapshot that `peer` was offered, or let go of that snapshot."""
+        """Send `peer` the requested bytes of the snapshot that it was offered, or free that snapshot if it is done."""
         follower = self.followers.get(peer)
         if follower is None or follower.snapshot is None or follower.snapshot.step != request.step:
             return
@@ -174,7 +178,7 @@ class Donor:
 
 SNAPSHOT_TIMEOUT_HEARTBEATS = 20
 CHUNK_TIMEOUT_HEARTBEATS = 8
-"""Heartbeats without a chunk before requests are retried."""
+"""The heartbeats without any bytes of a snapshot after which the open requests for them are repeated."""
 CHUNKS = 16  # per snapshot, unless they would be smaller than MIN_CHUNK or larger than MAX_CHUNK
 MIN_CHUNK = 4 * 1024
 CHUNKS_IN_FLIGHT = 4  # chunks in flight
@@ -210,7 +214,10 @@ class _Downloading:
         return sum(request.stop - request.start for request in self.pending.values()) / HOME_LINK_SPEED
 
     def next_requests(self) -> list[msg.ChunkRequest]:
-        """Return the requests that fill the window. Even an empty snapshot has one chunk."""
+        """Return the requests that bring the chunks in flight up to their limit.
+
+        Even an empty snapshot has one chunk.
+        """
         size = len(self.state)
         length = min(MAX_CHUNK, max(MIN_CHUNK, size // CHUNKS))
         starts = range(self.requested_bytes, max(1, size), length)[: CHUNKS_IN_FLIGHT - len(self.pending)]
@@ -252,7 +259,10 @@ class _RetryTimer:
 
 
 class StateTransfer:
-    """Compares the workload's state with the log, and fetches one snapshot at a time."""
+    """Notices when this peer's training state is missing or differs from the swarm's, and downloads a snapshot of it.
+
+    It downloads from one peer at a time, and tries another after a timeout or an invalid snapshot.
+    """
 
     def __init__(self, context: Context) -> None:
         self.duration = 0.0  # of the last download, in seconds
@@ -272,11 +282,14 @@ class StateTransfer:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no snapshot is requested or arriving."""
+        """Whether no snapshot of the training state is being requested or downloaded."""
         return isinstance(self._phase, _Idle)
 
     def outgrown_snapshot(self, donor_height: int) -> Log | None:
-        """Return the log of the arriving snapshot, if the results from there to `donor_height` are as large."""
+        """Return the log of the snapshot that is downloading, if the results of the steps since then are as large.
+
+        `donor_height` is the length of the swarm's log by now. The result is None otherwise, or without a download.
+        """
         download = self._phase
         if not isinstance(download, _Downloading):
             return None
@@ -284,12 +297,12 @@ class StateTransfer:
         return download.log if backlog_bytes >= max(BATCH_BYTES, len(download.state)) else None
 
     def begin_update(self) -> None:
-        """Record that the workload was asked to apply a step or restore a snapshot."""
+        """Note that the workload was asked to apply a step or load a snapshot, so its state lags behind the log."""
         self._pending_updates += 1
         self._context.synced = False
 
     def finish_update(self, digest: bytes) -> None:
-        """Record a completed update and the new state's digest (empty if unknown)."""
+        """Note that the workload has applied a step or loaded a snapshot. `digest` is its new state's, or empty."""
         self._pending_updates -= 1
         # A member that catches up queues several steps. Until the last is applied, its state is older than its log.
         self._context.synced = self._pending_updates == 0
@@ -297,7 +310,11 @@ class StateTransfer:
         self._lacks_state = False
 
     def fail_update(self) -> str | None:
-        """Record a failed update. Return the snapshot's donor the first time."""
+        """Note that the workload could not load a snapshot, or apply a step after it, and now has no usable state.
+
+        Returns:
+            The peer that served the snapshot on the first call after it, and None otherwise.
+        """
         self._pending_updates -= 1
         self._needs_snapshot = self._lacks_state = True
         # The steps that were queued behind a failed restore fail too, and end up here as well.
@@ -306,11 +323,14 @@ class StateTransfer:
         return donor
 
     def record_digest(self, step: int, digest: bytes) -> None:
-        """Record the committed digest of the state before `step`."""
+        """Remember the digest that the log gives for the training state before `step`, for `check` to compare with."""
         self._committed_digests[step] = digest
 
     def check(self, step: int, members: Iterable[str], now: float) -> None:
-        """Request a snapshot if the workload is idle and its state before `step` differs from the committed digest."""
+        """Request a snapshot from one of `members` if the local training state before `step` differs from the log's.
+
+        Nothing is compared while the workload still has updates to apply.
+        """
         # With updates pending, the digest is that of an earlier step, and would look like a divergence.
         if not self._context.synced:
             return
@@ -323,18 +343,21 @@ class StateTransfer:
             self.is_state_confirmed = mine == agreed
 
     def resync(self, peers: Iterable[str], now: float) -> None:
-        """Mark the local state as diverged and request a snapshot from one of `peers`."""
+        """Mark the local training state as wrong, and request a snapshot from one of `peers`."""
         self._needs_snapshot = True
         self.request(peers, now)
 
     def fetch_first_state(self, peer: str, now: float) -> None:
-        """Request a snapshot from `peer` if the workload has no usable state and is not about to get one."""
+        """Request a snapshot from `peer` if the workload has no usable training state and is not about to get one."""
         if not self._context.synced and not self._pending_updates:
             self._lacks_state = True
             self.resync((peer,), now)
 
     def change_epoch(self, epoch: int, peer: str, now: float) -> None:
-        """Request a snapshot from the peers seen in a newer epoch, resetting the backoff once per epoch."""
+        """Request a snapshot because `peer` belongs to a newer `epoch`, in which another member has taken over.
+
+        The delay between requests is reset once per epoch.
+        """
         if epoch > self._epoch:
             self._epoch = epoch
             self._peers = ()
@@ -344,9 +367,10 @@ class StateTransfer:
         self.request(self._peers, now)
 
     def request(self, peers: Iterable[str], now: float) -> None:
-        """Request a snapshot from one of `peers`, rotating donors with exponential backoff.
+        """Request a snapshot of the training state from one of `peers`, unless an earlier request is still running.
 
-        Repeated `Behind` messages do not shorten the backoff after an unusable snapshot.
+        The peers take turns, and each request may take twice as long as the one before. Repeated `Behind` messages do
+        not shorten that delay after an unusable snapshot.
         """
         is_urgent = self._needs_snapshot and isinstance(self._phase, _Idle)
         if self._timer.is_running(now) and not is_urgent:
@@ -365,7 +389,10 @@ class StateTransfer:
         self._context.send((donor,), msg.StateRequest())
 
     def on_heartbeat(self, members: Iterable[str], now: float) -> None:
-        """Repeat a request that has timed out, also with the current `members`, or the requests for overdue chunks."""
+        """Retry a snapshot request that has timed out with another peer, or repeat the requests for overdue chunks.
+
+        A peer without any training state also considers the current `members` as sources.
+        """
         phase = self._phase
         patience = CHUNK_TIMEOUT_HEARTBEATS * self._context.options.heartbeat_interval
         is_waiting = self._lacks_state or not isinstance(phase, _Idle)
@@ -376,7 +403,10 @@ class StateTransfer:
             self._send(phase.donor, *phase.pending.values())
 
     def on_offer(self, sender: str, offer: msg.StateOffer, local_log: Log, now: float) -> None:
-        """Start to download a snapshot if it was requested and is usable. Otherwise release it."""
+        """Start to download an offered snapshot if it was requested and is usable.
+
+        Otherwise tell the sender to free it.
+        """
         # An offer makes this member allocate as much memory as it names, so only the chosen donor may make one.
         if self._phase == _Requested(sender) and sender not in self.distrusted:
             self._begin_download(sender, offer, local_log, now)
@@ -413,7 +443,12 @@ class StateTransfer:
         self._send(donor, *self._phase.next_requests())
 
     def on_chunk(self, sender: str, chunk: msg.Chunk, local_log: Log, now: float) -> tuple[Log, memoryview] | None:
-        """Store a chunk. After the last, return the log and the state, unless `_select_log` declines the snapshot."""
+        """Store received bytes of the snapshot that is downloading, and request the next ones.
+
+        Returns:
+            After the last chunk, the log to continue with and the serialized training state. None before that, and if
+            the snapshot has become useless meanwhile.
+        """
         download = self._download_from(sender)
         if download is None or chunk.step != download.log.step:
             return None
@@ -444,7 +479,7 @@ class StateTransfer:
         return selected, download.state
 
     def on_peer_down(self, peer: str) -> None:
-        """If `peer` was sending a snapshot, ask another donor at the next heartbeat."""
+        """If the disconnected `peer` was sending a snapshot, ask another peer for one at the next heartbeat."""
         if self._download_from(peer) is not None:
             self._timer.expire()
 
@@ -492,5 +527,8 @@ class StateTransfer:
 
 
 def shuffle_peers(me: str, peers: Iterable[str], salt: int = 0) -> list[str]:
-    """Shuffle `peers` deterministically by learner and `salt`, to spread load across donors."""
+    """Return `peers` in a pseudorandom order that depends only on this peer's ID `me` and on `salt`.
+
+    Peers that catch up thus choose different sources, and a simulation stays reproducible.
+    """
     return sorted(peers, key=lambda peer: hashlib.sha256(f"{me} {salt} {peer}".encode()).digest())

@@ -1,6 +1,7 @@
-"""The asyncio driver: sockets, timers and workload calls for the protocol in `member.Member`.
+"""Runs the protocol of `member.Member` with asyncio: it supplies the sockets and timers, and calls the training code.
 
-collective = Collective(node, identity, swarm_id, workload, Options(min_members=3), policy=TRUSTED_PEERS)
+options = CollectiveOptions(min_members=3)
+collective = Collective(node, identity, swarm_id, workload, options, policy=TRUSTED_PEERS)
 await collective.run(until_step=1000, eject=is_banned)
 """
 
@@ -57,7 +58,10 @@ log = logging.getLogger(__name__)
 
 
 def reduce_shard(work: Sum, codec: Codec) -> VectorSlice:
-    """Compute the weighted sum and quantize it. Bit-identical on every machine."""
+    """Compute the weighted sum of one slice of the members' gradients, and quantize and hash it.
+
+    The result has the same bits on every machine.
+    """
     chunk_length = vectors.chunk_length(work.size)
 
     def fill(chunk: Vector, at: int) -> None:
@@ -70,11 +74,11 @@ def reduce_shard(work: Sum, codec: Codec) -> VectorSlice:
 
 MIN_DISCOVERY_SECONDS = 0.25
 MAX_DISCOVERY_SECONDS = 5.0
-"""Discovery backoff cap. On reaching it, the member logs what it is waiting for."""
+"""The longest pause between two searches for other members. On reaching it, a peer logs what it is waiting for."""
 LINGER_SECONDS = 30.0
 EJECTION_GRACE_SECONDS = 10.0
 MAX_INLINE_BYTES = 64 * 1024
-"""Payloads up to this size are hashed on the event loop, where a thread would cost more."""
+"""The largest message payload that is decoded and hashed on the event loop, where a thread would cost more."""
 
 OnCommit = Callable[[CommittedStep], None]
 
@@ -85,23 +89,25 @@ def _step_of(reference: weakref.ref[Member]) -> int | None:
 
 
 class Collective:
-    """Fault-tolerant all-reduce over a swarm with elastic membership. Use one instance per swarm and node.
+    """A fault-tolerant all-reduce: it averages gradients with a swarm's other peers, which may join, leave or crash.
+
+    Use one instance per swarm and node, and call `run`.
 
     Args:
-        node: Running peer node.
+        node: The running peer node.
         identity: The node's signing key.
-        swarm_id: Job identifier, identical on all members. Only peers that know it can reach the swarm.
-        workload: Training callbacks, at the state before the first step.
+        swarm_id: The job's identifier, identical on all members. Only peers that know it can reach the swarm.
+        workload: The training code, at the state before the first step.
         options: Limits and timeouts; defaults to `CollectiveOptions()`.
         on_commit: Called after each step is applied. Must not block.
         policy: A `Roster` if the members do not trust each other, and else `TRUSTED_PEERS`. Identical on all members.
         may_start: Returns whether a step may begin. Until then this member neither plans, computes nor votes for it,
             and does everything else as usual. Polled at least once per heartbeat; must not block.
-        fetch: Downloads the samples at some ranges before the workload computes with them, and returns whether all
-            have arrived. It is called again until they have, or until the swarm goes on without this member's batch.
-        absent_are_gone: Returns whether quorum recovery may proceed without the members that are absent.
-        uploads: Scheduler for large uploads.
-        member_class: State machine to run; tests substitute adversarial ones.
+        fetch: Downloads the samples at some ranges before the workload computes with them, and returns whether all have
+            arrived. It is called again until they have, or until the swarm goes on without this member's batch.
+        absent_are_gone: Returns whether a swarm that has lost its majority may continue without the absent members.
+        uploads: The scheduler that shares this node's uplink among large uploads.
+        member_class: The state machine to run; tests substitute adversarial ones.
     """
 
     def __init__(
@@ -160,24 +166,27 @@ class Collective:
 
     @property
     def view_entries(self) -> Sequence[Entry]:
-        """All committed views since genesis with their commit proofs, as needed to verify later commit proofs."""
+        """All log entries that have changed the swarm's members so far.
+
+        They are needed to verify the votes for a step.
+        """
         return () if self._member.log is None else tuple(self._member.log.view_entries)
 
     @property
     def role(self) -> MemberRole:
-        """This member's lifecycle state; `MemberRole.WAITING` while the swarm has no quorum."""
+        """Where this peer stands in the swarm, such as `MemberRole.WAITING` while a majority is missing."""
         return self._role
 
     @property
     def view(self) -> MembershipView | None:
-        """The current view, or None before bootstrap."""
+        """The swarm's current list of members, or None until this peer has founded or found the swarm."""
         return None if self._member.log is None else self._member.log.view
 
     async def checkpoint(self) -> msg.Buffers | None:
-        """Serialize the workload's state with the proof of its commit point.
+        """Serialize the training state, with the log entries that prove its position in the swarm's log.
 
         Returns:
-            Buffers to concatenate and pass to `run` after a restart, or None if there is no commit point.
+            Buffers to concatenate and pass to `run` after a restart, or None if the log has no position for the state.
         """
         async with self._state_lock:
             step, state = await self._workload.state()
@@ -187,10 +196,10 @@ class Collective:
         return msg.pack_state(self._member.log.proof(commit_point), state)
 
     def leave(self) -> None:
-        """Cancel the workload's `contribute`, and ask the other members to go on without this one.
+        """Cancel the gradient that is being computed, and ask the other members to go on without this one.
 
-        `run` returns once a view without this member is committed, which takes a few round trips at any point in a
-        step, or once all members are leaving. Until then this member votes, so that a swarm of two keeps its quorum.
+        `run` returns once they have committed its removal, which takes a few round trips at any point in a step, or
+        once all members are leaving. Until then this member votes, so that a swarm of two keeps its majority.
         """
         self._leaving.set()
         self._feed(ev.LeaveRequested())
@@ -203,21 +212,21 @@ class Collective:
         state_digest: bytes = b"",
         has_state: bool = True,
     ) -> None:
-        """Discover peers through the DHT, form or join the swarm, and train until finished or `leave` is called.
+        """Discover peers through the DHT, found or join the swarm, and train until the last step or a call of `leave`.
 
         Exceptions from the workload propagate. After the last step, the call lingers while peers catch up.
 
         Args:
-            until_step: Total number of steps to apply.
+            until_step: The total number of steps to apply.
             eject: Returns whether a peer ID is banned from the job. Called frequently; must not block.
-            checkpoint: Output of `checkpoint()` in a previous process, to resume from if all members have failed.
+            checkpoint: The output of `checkpoint()` in a previous process, to resume from if all members have failed.
             state_digest: The digest of the workload's initial state. Without it, the first step's state is not checked.
-            has_state: If False, the workload's state is unusable. Unless `checkpoint` replaces it, this member founds
-                no swarm, but joins one as a learner and takes a snapshot.
+            has_state: If False, the workload's state is unusable. Unless `checkpoint` replaces it, this peer founds no
+                swarm, but downloads a snapshot from one that exists.
 
         Raises:
-            EjectedError: If `eject` returns True for this peer.
-            CollectiveError: If the swarm has a roster and the initial state has no `state_digest`.
+            EjectedError: `eject` returns True for this peer.
+            CollectiveError: The policy is a `Roster`, and the initial state has no `state_digest`.
         """
         context = self._context
         if has_state and not state_digest and not context.policy.accepts_unknown_state:
@@ -257,6 +266,7 @@ class Collective:
                         task.cancel()
                     self._send_queue.close()
         except ExceptionGroup as group:
+            # Callers expect the workload's own error, and not the group in which the task group has wrapped it.
             if len(group.exceptions) == 1:
                 raise group.exceptions[0] from None
             raise
@@ -359,6 +369,7 @@ class Collective:
             return
         if isinstance(message, msg.VectorMessage):
             size = self._workload.constraints.size
+            # The sender names the size, so it is checked before any memory is allocated for it.
             if 0 < size < message.size:
                 raise MalformedMessageError(f"a vector has {message.size} elements", expected=f"at most {size}")
             length = count_packed(payload.size - used, message.start, message.size, self._codec)
@@ -376,6 +387,7 @@ class Collective:
             handled.wait(self._options.failure_timeout)
 
     async def _reduce_shard(self, work: ev.Sum) -> None:
+        # Summing and hashing a large slice takes long enough to delay heartbeats, so it must not run on the event loop.
         total = await asyncio.to_thread(reduce_shard, work, self._codec)
         self._feed(ev.Summed(work, total))
 
@@ -470,13 +482,14 @@ class Collective:
 
 
 class StatusLog:
-    """Logs each loss and recovery of quorum, and once per role what a joining member is waiting for."""
+    """Warns the user when a swarm loses or regains its majority, and says once why a peer is still waiting to join."""
 
     def __init__(self) -> None:
         self._stalled = False
         self._explained: set[MemberRole] = set()
 
     def role_changed(self, member: Member) -> None:
+        """Log a warning if the member's new role means that training has paused for lack of a majority, or resumed."""
         if member.role is MemberRole.WAITING and not self._stalled and not member.done:
             self._stalled = True
             hint = "; if they are gone for good, see Swarm.take_over" if member.context.policy.allows_takeover else ""
@@ -486,7 +499,7 @@ class StatusLog:
             log.warning("quorum restored: training resumes")
 
     def explain_wait(self, member: Member, found: int) -> None:
-        """Log why the member has not joined yet, given the number of peers `found` by discovery."""
+        """Log why the peer has not joined a swarm yet, once for each reason. `found` counts the discovered peers."""
         if member.role in self._explained:
             return
         if member.role is MemberRole.FORMING:

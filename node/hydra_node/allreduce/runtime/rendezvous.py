@@ -1,4 +1,4 @@
-"""Discovery of the peers that know a secret, such as the identifier of a private swarm."""
+"""Finds the other peers that know a shared secret, such as the identifier of a private swarm, through the DHT."""
 
 import contextlib
 import hmac
@@ -16,10 +16,10 @@ _TAG_BYTES = 16
 
 
 class Rendezvous:
-    """Announces `node` in the DHT to the other holders of `secret`, and finds them.
+    """Announces `node` in the DHT to the other peers that know `secret`, and finds those peers.
 
-    An announcement carries a MAC of its peer ID, so only holders are ever contacted. They alone can then learn the name
-    of the `protocol`, which travels encrypted, and send requests under it.
+    An announcement carries a MAC of its peer ID, so only peers that know the secret are ever contacted. They alone can
+    then learn the name of the `protocol`, which travels encrypted, and send requests under it.
     """
 
     def __init__(self, node: PeerNode, secret: bytes) -> None:
@@ -30,7 +30,10 @@ class Rendezvous:
         self.is_announced = False
 
     async def find(self) -> list[PeerId]:
-        """Announce this peer if necessary, and return the others. Their addresses become known to the node."""
+        """Announce this peer if it has not done so yet, and return the IDs of the others that know the secret.
+
+        Their addresses become known to the node. A failed lookup is logged, and finds nobody.
+        """
         node = self._node
         found = []
         try:
@@ -47,13 +50,14 @@ class Rendezvous:
                 continue
             with contextlib.suppress(PeerError, UnicodeDecodeError):
                 where = PeerAddress.parse(address.decode())
+                # A peer may announce only its own address, or it could direct connections to others.
                 if where.peer_id == record.publisher:
                     node.add_addresses([where])
                     found.append(where.peer_id)
         return found
 
     def withdraw(self) -> None:
-        """Stop renewing the announcement."""
+        """Stop renewing this peer's announcement in the DHT, so that it expires."""
         self._node.dht.withdraw(self.key)
 
     def _tag(self, text: str) -> bytes:

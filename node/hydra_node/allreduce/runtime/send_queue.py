@@ -1,4 +1,4 @@
-"""Per-peer FIFO send queues, with no head-of-line blocking across peers or behind large messages."""
+"""Delivers the all-reduce's outgoing messages, so that neither a slow peer nor a large message delays the others."""
 
 import asyncio
 import logging
@@ -18,12 +18,15 @@ log = logging.getLogger(__name__)
 MAX_QUEUED = 512
 SEND_TIMEOUT_SECONDS = 60.0
 MIN_BULK_BYTES = 256 * 1024
-"""Payloads of at least this size use the bulk transport. Vectors count as float32: a codec implies slow links, on which
-a smaller payload delays heartbeats just as long."""
+"""The smallest payload that is sent through the bulk transport, apart from heartbeats and votes.
+
+Vectors count as float32 even if they are quantized: a codec implies slow links, on which a smaller payload delays
+heartbeats just as long.
+"""
 MAX_CHUNKS = 8
-"""Snapshot chunks queued per peer. All must belong to one snapshot, since each pins it in memory."""
+"""The most snapshot chunks that are queued per peer. All must be of one snapshot, since each keeps that in memory."""
 RETRANSMIT_SECONDS = 2.0
-"""Retransmissions are suppressed for this long, because data reported missing is probably still in flight."""
+"""How long a vector that was just sent is not sent again, because data reported missing is probably still in flight."""
 
 _Key = tuple[object, ...]
 """Identifies duplicates. It starts with the type of the message, and is empty if duplicates are harmless."""
@@ -95,9 +98,10 @@ class _Lane:
 
 
 class SendQueue:
-    """Two queues and two tasks per peer. Undeliverable messages are dropped, since the protocol retransmits.
+    """Sends the all-reduce's messages in the background, with separate queues for each peer's small and large ones.
 
-    Pending large messages and catch-up responses are deduplicated per peer. Queued payloads are not copied.
+    Undeliverable messages are dropped, since the protocol retransmits. Duplicates of queued vectors and of catch-up
+    responses are dropped too. Queued payloads are not copied.
     """
 
     def __init__(
@@ -122,7 +126,7 @@ class SendQueue:
         self._shard_seconds = math.inf
 
     def send(self, peer: PeerId, message: msg.Message) -> None:
-        """Enqueue a message without blocking."""
+        """Queue a message for `peer` without blocking. It is dropped if the queue is full or already holds it."""
         large = _size(message) >= MIN_BULK_BYTES
         lane = self._lanes.get((peer, large))
         if lane is None:
@@ -131,7 +135,7 @@ class SendQueue:
         lane.add(message, asyncio.get_running_loop().time())
 
     async def flush(self, timeout: float) -> None:
-        """Wait up to `timeout` seconds until all control messages are sent or dropped."""
+        """Wait up to `timeout` seconds until all small messages, such as votes, have been sent or dropped."""
         try:
             async with asyncio.timeout(timeout):
                 for lane in [lane for (_, large), lane in self._lanes.items() if not large]:
@@ -140,6 +144,7 @@ class SendQueue:
             log.debug("some control messages were not sent within %g s", timeout)
 
     def close(self) -> None:
+        """Stop sending. Messages that are still queued are lost."""
         for task in self._running:
             task.cancel()
 

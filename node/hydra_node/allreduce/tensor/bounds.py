@@ -1,10 +1,11 @@
-"""How long a step's result may be. Anybody can check that from the signed record, without a replay.
+"""Upper limits on the L2 norm of a step's averaged gradient, which anybody can check without recomputing the step.
 
 Audits draw few steps, so most single lies stay in the model. `vectors.clip_factors` bounds a false contribution, but
-the owner of a shard could still sign any sum. By the triangle inequality, a true sum is no longer than its weighted
-terms together, and quantization lengthens it by a known factor at most. Members and validators refuse anything longer.
+the member that sums a slice could still sign any sum. By the triangle inequality, a true sum is no longer than its
+weighted terms together, and quantization lengthens it by a known factor at most. Members and validators refuse anything
+longer.
 
-Machines round norms differently. Each of the three checks below therefore allows a little more than the one before, or
+Machines round norms differently. Each of the three limits below therefore allows a little more than the one before, or
 a liar could aim between two of them, and have an honest leader deposed or a committed step refused.
 """
 
@@ -18,7 +19,7 @@ _UNDERFLOW = 1e-13  # below this norm, float32's errors are no longer relative
 
 
 def shard_limit(norms: Sequence[float], weights: Sequence[float], codec: str) -> float:
-    """Return the largest L2 norm of an owner's sum, given the `norms` that it has measured of its inputs."""
+    """Return the largest L2 norm that the weighted, quantized sum of gradient slices with these `norms` can have."""
     total = _UNDERFLOW
     for norm, weight in zip(norms, weights, strict=True):  # `sum` rounds differently from Python 3.12 on
         # Owners use float32 weights, and that rounding changes the tiny weight of a huge contribution by much.
@@ -27,14 +28,14 @@ def shard_limit(norms: Sequence[float], weights: Sequence[float], codec: str) ->
 
 
 def vote_limit(norms: Sequence[float], weights: Sequence[float], codec: str) -> float:
-    """Return the largest L2 norm of a result for which a member votes, given the contributors' signed `norms`.
+    """Return the largest L2 norm of an averaged gradient for which a member votes, given the gradients' signed `norms`.
 
-    Shards that are within their `shard_limit` always pass together (Minkowski's inequality), if the leader has
-    compared the owners' measurements with the signed norms.
+    Slices that are within their `shard_limit` always pass together (Minkowski's inequality), if the leader has compared
+    the slices' measured norms with the signed ones.
     """
     return _MARGIN * NORM_SLACK * shard_limit(norms, weights, codec) + 100 * _UNDERFLOW
 
 
 def audit_limit(norms: Sequence[float], weights: Sequence[float], codec: str) -> float:
-    """Return the largest L2 norm of a result that a validator certifies, given the contributors' signed `norms`."""
+    """Return the largest L2 norm of an averaged gradient that validators certify, given its terms' signed `norms`."""
     return _MARGIN * vote_limit(norms, weights, codec)

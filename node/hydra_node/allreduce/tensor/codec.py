@@ -1,11 +1,11 @@
-"""How vectors travel: quantized for slow links, serialized, and cut into pieces with digests.
+"""How gradient vectors travel: quantized for slow links, serialized, and cut into slices with digests.
 
-The producer of a contribution or result quantizes it once, and it remains a float32 vector. Packing quantized values is
+The producer of a gradient or a sum quantizes it once, and it remains a float32 vector. Packing quantized values is
 lossless, so digests, sums and votes work as for any other vector. Rounding is stochastic (Alistarh et al. 2017, QSGD)
 and seeded, so it is unbiased without any carried state, and an auditor's replay rounds to the same bits.
 
-Members exchange and reduce a vector in parts, each a `VectorSlice`. Its bytes are scanned once, in a thread. After
-that the protocol handles only digests and norms.
+Members exchange and sum a vector in slices, each a `VectorSlice`. Its bytes are scanned once, off the event loop if
+there are many. After that the protocol handles only digests and norms.
 """
 
 import io
@@ -22,7 +22,14 @@ from hydra_node.allreduce.tensor.vectors import DTYPE, Vector
 
 
 class VectorSlice:
-    """Immutable, chunk-aligned `values`, with `digests` and squared `norms` for every `chunk` elements."""
+    """An immutable slice of a gradient vector, with the digest and the squared norm of each of its chunks.
+
+    Attributes:
+        values: The float32 elements. They begin at a chunk boundary of the whole vector.
+        chunk: The number of elements per chunk.
+        digests: The BLAKE3 digest of each chunk.
+        norms: The squared L2 norm of each chunk, or nothing if they were not computed.
+    """
 
     __slots__ = ("chunk", "digests", "norms", "values")
 
@@ -37,12 +44,15 @@ class VectorSlice:
 
     @property
     def norm(self) -> float:
-        """The L2 norm, or infinity if an element is not finite."""
+        """The L2 norm of the slice's values, or infinity if one of them is not finite."""
         squared = sum(self.norms) if self.norms else vectors.squared_norm(self.values)
         return math.inf if math.isnan(squared) else math.sqrt(squared)
 
     def part(self, start: int, stop: int) -> "VectorSlice":
-        """Return a zero-copy slice; `start` and `stop` must be chunk boundaries."""
+        """Return the elements from `start` to `stop` with their digests, without copying.
+
+        Both must be chunk boundaries.
+        """
         first, last = start // self.chunk, -(-stop // self.chunk)
         return VectorSlice(self.values[start:stop], self.chunk, self.digests[first:last], self.norms[first:last])
 
@@ -53,14 +63,19 @@ EMPTY_SLICE = VectorSlice(np.empty(0, DTYPE), 1, (), ())
 
 
 def unhashed_slice(values: Vector) -> VectorSlice:
-    """Wrap outgoing values without hashing them; the receiver does that."""
+    """Wrap a vector in a `VectorSlice` without digests or norms, for sending it. The receiver computes those."""
     return VectorSlice(values, 1, (), ())
 
 
 def hash_slice(values: Vector, size: int, fill: Fill = lambda chunk, at: None, *, norms: bool = True) -> VectorSlice:
-    """Compute the chunk digests, and optionally norms, of a slice of a vector of `size` elements in one pass.
+    """Compute the digest and the squared norm of each chunk of a vector's slice, in one pass over its values.
 
-    `fill(chunk, offset)` first writes each chunk, so that it is hashed while still in the CPU cache.
+    Args:
+        values: The slice, which begins at a chunk boundary.
+        size: The number of elements in the whole vector, which determines the length of a chunk.
+        fill: Called with each chunk and its offset in `values` before it is hashed. It may write the chunk, which is
+            then hashed while still in the CPU cache.
+        norms: Whether to compute the norms.
     """
     chunk = vectors.chunk_length(size)
     digests, squares = [], []
@@ -74,33 +89,43 @@ def hash_slice(values: Vector, size: int, fill: Fill = lambda chunk, at: None, *
 
 
 BLOCK = 128
-"""Number of elements that share a scale."""
+"""The number of consecutive vector elements that share one scale factor in the `int8` and `int4` formats."""
 _SCALE = np.dtype("<u2")  # bfloat16, so that its product with a level is exact in float32
 _MIN_SCALE = np.finfo(DTYPE).tiny  # some processors flush smaller numbers to zero
 
 Seed = tuple[int, int]
-"""The vector's `rounding_key`, and the chunk's offset in the vector."""
+"""Seeds the stochastic rounding of one chunk: the vector's `rounding_key`, and the chunk's offset in the vector."""
 
 
 class Fp32:
-    """Uncompressed float32."""
+    """The lossless wire format for gradient vectors: plain float32, without quantization.
+
+    Attributes:
+        max_growth: The largest factor by which `round` can increase an L2 norm.
+    """
 
     max_growth = 1.0
 
     def round(self, chunk: Vector, seed: Seed) -> None:
-        """Do nothing: every value is representable."""
+        """Leave a chunk of a vector unchanged, since this format represents every float32 value exactly."""
 
     def size(self, count: int) -> int:
+        """Return the bytes that `count` elements take on the wire."""
         return DTYPE.itemsize * count
 
     def count(self, size: int) -> int:
+        """Return the most elements that fit into `size` bytes on the wire."""
         return size // DTYPE.itemsize
 
 
 class Blockwise:
-    """Signed integers of 4 or 8 `bits` with one scale per BLOCK elements.
+    """A lossy wire format for gradient vectors: signed integers of 4 or 8 `bits`, with one scale per `BLOCK` elements.
 
-    The largest element of a block always takes the top level, so that the scale follows from the quantized values.
+    Its methods take one float32 chunk of shape `(n,)` at a time. The largest element of a block always takes the top
+    level, so that the scale follows from the quantized values.
+
+    Attributes:
+        max_growth: The largest factor by which `round` can increase an L2 norm.
     """
 
     def __init__(self, bits: Literal[4, 8]) -> None:
@@ -110,13 +135,20 @@ class Blockwise:
         self.max_growth = 1 + math.sqrt(BLOCK - 1) / self._top
 
     def round(self, chunk: Vector, seed: Seed) -> None:
+        """Quantize a chunk in place by seeded stochastic rounding, identically on every machine.
+
+        The values stay float32. A block with a non-finite value becomes NaN.
+        """
         levels, scales = self._normalize(chunk)
+        # Adding uniform noise and rounding down is unbiased. Rounding to the nearest level would erase small values for
+        # good.
         levels += _dither(levels.shape, seed)
         np.floor(levels, out=levels)
         np.clip(levels, -self._top, self._top, out=levels)
         chunk[:] = _dequantize(levels, scales)[: len(chunk)]
 
     def pack(self, chunk: Vector) -> memoryview:
+        """Serialize a chunk that `round` has quantized, without loss: the blocks' scales, and then the integers."""
         levels, scales = self._normalize(chunk)
         codes = (np.clip(levels, -self._top, self._top) + self._top).astype(np.uint8).reshape(-1)
         if self._per_byte == 2:
@@ -125,6 +157,11 @@ class Blockwise:
         return memoryview(scale_bytes + codes[: self.size(len(chunk)) - len(scale_bytes)].tobytes())
 
     def unpack(self, data: memoryview, out: Vector) -> None:
+        """Decode the bytes that `pack` has produced into the float32 chunk `out`.
+
+        Raises:
+            MalformedMessageError: `data` is not the output of `pack` for any quantized chunk.
+        """
         blocks = -(-len(out) // BLOCK)
         scales = (np.frombuffer(data, _SCALE, blocks).astype("<u4") << 16).view(DTYPE)[:, None]
         codes = np.frombuffer(data, np.uint8, offset=blocks * _SCALE.itemsize)
@@ -141,9 +178,11 @@ class Blockwise:
         out[:] = _dequantize(levels, scales)[: len(out)]
 
     def size(self, count: int) -> int:
+        """Return the bytes that a chunk of `count` elements takes on the wire, including its scales."""
         return -(-count // self._per_byte) + _SCALE.itemsize * -(-count // BLOCK)
 
     def count(self, size: int) -> int:
+        """Return the most elements of one chunk that fit into `size` bytes on the wire."""
         return max(0, size - _SCALE.itemsize * -(-size // self.size(BLOCK))) * self._per_byte
 
     def _normalize(self, chunk: Vector) -> tuple[Vector, Vector]:
@@ -180,27 +219,32 @@ def _dequantize(levels: Vector, scales: Vector) -> Vector:
 
 
 Codec = Fp32 | Blockwise
+"""A quantizer and wire format for gradient vectors. `CODECS` holds them by name."""
 
 CODECS: dict[str, Codec] = {"fp32": Fp32(), "int8": Blockwise(8), "int4": Blockwise(4)}
 
 
 class VectorFormat(NamedTuple):
-    """The length and codec of a job's contributions and results."""
+    """The number of elements and the wire format of a job's gradient vectors, for serializing them."""
 
     size: int
     codec: Codec
 
     @property
     def width(self) -> int:
-        """The packed size of one vector, in bytes."""
+        """The bytes that one whole gradient vector takes on the wire."""
         return packed_size(self.size, self.size, self.codec)
 
     def pack(self, vector: Vector) -> memoryview:
-        """Serialize a quantized vector; zero-copy for fp32."""
+        """Serialize a whole vector that is already quantized. An `fp32` vector is not copied."""
         return pack(vector, self.size, self.codec)
 
     def unpack(self, data: bytes | memoryview) -> Vector:
-        """Deserialize `width` bytes; a view for fp32. Raises MalformedMessageError."""
+        """Decode a whole serialized vector to float32. For `fp32`, the result is a view of `data`.
+
+        Raises:
+            MalformedMessageError: The data has the wrong length, or is not validly quantized.
+        """
         if len(data) != self.width:
             raise MalformedMessageError(f"a packed vector has {len(data):,} bytes", expected=f"{self.width:,}")
         if isinstance(self.codec, Fp32):
@@ -213,12 +257,18 @@ class VectorFormat(NamedTuple):
 
 
 def rounding_key(step: int, ranges: Sequence[tuple[int, int]] = ()) -> int:
-    """Return the seed of a step's result, or of the contribution for `ranges`, so that their errors are independent."""
+    """Return the seed for the stochastic rounding of a step's averaged gradient, or of the gradient over `ranges`.
+
+    Each vector of a step gets another seed, so that their rounding errors are independent.
+    """
     return step + (((ranges[0][0] + 1) % 2**64) << 64 if ranges else 0)
 
 
 def quantize(vector: Vector, codec: Codec, key: int) -> Vector:
-    """Return a quantized copy of a whole vector, or the vector itself for fp32. Quantizing again changes nothing."""
+    """Return a copy of a whole vector, rounded to the values that `codec` can represent. `key` seeds the rounding.
+
+    For `fp32`, the vector itself is returned. Quantizing again changes nothing.
+    """
     if isinstance(codec, Fp32):
         return vector
     result = vector.astype(vectors.DTYPE)
@@ -228,7 +278,10 @@ def quantize(vector: Vector, codec: Codec, key: int) -> Vector:
 
 
 def pack(values: Vector, size: int, codec: Codec) -> memoryview:
-    """Serialize a slice of a vector of `size` elements; zero-copy for fp32."""
+    """Serialize `values`, a quantized slice of a vector of `size` elements, for the wire.
+
+    For `fp32`, nothing is copied.
+    """
     if isinstance(codec, Fp32):
         return vectors.raw(values)
     chunk = vectors.chunk_length(size)
@@ -236,14 +289,14 @@ def pack(values: Vector, size: int, codec: Codec) -> memoryview:
 
 
 def packed_size(count: int, size: int, codec: Codec) -> int:
-    """Return the packed bytes of a slice of `count` elements of a vector of `size`."""
+    """Return the bytes that a slice of `count` elements, of a vector of `size` elements, takes on the wire."""
     chunk = vectors.chunk_length(size)
     whole, rest = divmod(count, chunk)
     return whole * codec.size(chunk) + codec.size(rest)
 
 
 def count_packed(packed: int, start: int, size: int, codec: Codec) -> int:
-    """Return the element count of a `packed`-byte slice at `start` of a vector of `size`.
+    """Return how many elements a serialized slice of `packed` bytes holds. It begins at `start` in a vector of `size`.
 
     Raises:
         MalformedMessageError: No slice has this length.
@@ -259,7 +312,10 @@ def count_packed(packed: int, start: int, size: int, codec: Codec) -> int:
 
 
 def make_unpacker(read: Callable[[memoryview], object], codec: Codec) -> Fill:
-    """Return a callback that decodes each chunk from the next bytes supplied by `read`."""
+    """Return a `fill` callback for `hash_slice` that decodes each chunk of a vector from a stream of serialized bytes.
+
+    `read` fills a buffer with the next bytes of that stream.
+    """
 
     def fill(chunk: Vector, at: int) -> None:
         if isinstance(codec, Fp32):

@@ -1,7 +1,8 @@
-"""The leader's choice of shard owners, from the speeds of the members' links.
+"""Decides which members sum how large a slice of the gradients, from the speeds of their links.
 
-A link's *pace* is the seconds that it needs to send one vector. An owner sends its shard to every member, so shares
-that are inversely proportional to the paces let all owners finish together.
+A member that sums a slice (*shard*) is its *owner*, and a link's *pace* is the seconds that it needs to send one
+vector. An owner sends its sum to every member, so shares that are inversely proportional to the paces let all owners
+finish together.
 """
 
 import math
@@ -10,23 +11,35 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 MAX_OWNERS = 32
-"""Bounds the number of peers with which a member exchanges vectors."""
+"""The most members that sum a slice of the gradients, which bounds the peers to which each member uploads."""
 MIN_PACE = 0.25
-"""The shortest pace that counts, in seconds. Shorter transfers measure latency and scheduling, not bandwidth."""
+"""The shortest upload time of a vector that counts, in seconds. Shorter transfers measure latency, not bandwidth."""
 MEDIAN_SHARE = 2
 MAX_SHARE = 8
-"""The largest relative shard size, which limits the effect of a false report.
+"""The largest relative size of the gradient slice that one member sums, which limits the effect of a false speed.
 
-Shares are powers of two, so that noise rarely moves a shard.
+Shares are powers of two, so that noise rarely moves a slice.
 """
 MAX_PENALTY = 16
-"""Bounds an observed pace, in multiples of the median. An owner that missed its deadline is assigned this value."""
+"""The longest upload time that is assumed for a late member, in multiples of the median.
+
+A member that has missed its deadline altogether is assigned this value.
+"""
 PENALTY_DECAY = 0.9
-"""The factor by which a penalty shrinks per step. After the largest penalty, a member owns no shard for 17 steps."""
+"""The factor by which the upload time assumed for a late member shrinks per step.
+
+After the largest penalty, a member sums no slice for 17 steps.
+"""
 
 
 class ShardAssignment(NamedTuple):
-    """Shard `owners`, their relative `shares`, and the expected `seconds` of the all-gather (0 if unknown)."""
+    """Which members sum a slice of the gradients in one step, and how large each slice is.
+
+    Attributes:
+        owners: The members' peer IDs, in the order of their slices.
+        shares: The relative size of each slice.
+        seconds: The expected time for sending the sums to all members, or 0 if it is unknown.
+    """
 
     owners: tuple[str, ...]
     shares: tuple[int, ...]
@@ -34,35 +47,48 @@ class ShardAssignment(NamedTuple):
 
 
 class LinkSpeeds:
-    """The members' paces. Each reports its own, and this member's observations as a receiver override the reports."""
+    """Estimates each member's *pace*, the seconds that it needs to upload one vector, and divides the summing by that.
+
+    Each member reports its own pace. If this member has seen it be slower, that overrides the report.
+    """
 
     def __init__(self) -> None:
         self._reported: dict[str, float] = {}
         self._observed: dict[str, float] = {}
 
     def report(self, peer: str, pace: float) -> None:
-        """Record the pace that a member claims; 0 means that it has not measured one."""
+        """Record the seconds that `peer` claims to need for uploading one vector.
+
+        A `pace` of 0, for unknown, is ignored.
+        """
         if pace:
             self._reported[peer] = max(MIN_PACE, pace)
 
     def reported(self, peer: str) -> float:
-        """Return the pace that a member claims, or 0."""
+        """Return the seconds that `peer` claims to need for uploading one vector, or 0 if it has made no claim."""
         return self._reported.get(peer, 0.0)
 
     def observe(self, peer: str, pace: float = math.inf) -> None:
-        """Record that an owner was late, so that its pace is at least `pace`."""
+        """Record that `peer` was late with its sum, and so needs at least `pace` seconds to upload one vector."""
         limit = MAX_PENALTY * statistics.median_low(self._reported.values() or (MIN_PACE,))
         self._observed[peer] = max(self._observed.get(peer, 0.0), min(pace, limit))
 
     def on_step(self, members: Collection[str]) -> None:
-        """Age the observations, and forget the reports of former members. Rejoining does not clear a penalty."""
+        """After a step, reduce the penalties of late members, and forget the claimed speeds of peers that have left.
+
+        Leaving and joining again does not clear a penalty.
+        """
         self._reported = {peer: pace for peer, pace in self._reported.items() if peer in members}
         self._observed = {peer: PENALTY_DECAY * pace for peer, pace in self._observed.items() if pace > MIN_PACE}
 
     def assign(self, candidates: Sequence[str], members: int) -> ShardAssignment:
-        """Choose the owners for a view of `members`, in the order of `candidates`, which must not be empty.
+        """Choose the `candidates` that each sum a slice of the gradients, in proportion to their link speeds.
 
-        A member owns no shard if it is about three times slower than the median, or if only the others are measured.
+        A candidate gets no slice if it is about three times slower than the median, or if only the others are measured.
+
+        Args:
+            candidates: At least one peer ID. The result keeps their order.
+            members: The size of the swarm, to all of which each sum is sent.
         """
         measured = 2 * len(self._reported.keys() & candidates) > len(candidates)
         claims = (self._reported.get(peer, math.inf) if measured else MIN_PACE for peer in candidates)

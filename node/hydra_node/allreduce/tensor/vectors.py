@@ -1,8 +1,8 @@
-"""Vector arithmetic and hashing that must be bit-identical on every member.
+"""Arithmetic and hashing of gradient vectors, which must give the same bits on every member.
 
 A vector is a 1-D little-endian float32 array, split into at most `MAX_CHUNKS` chunks based only on its length. Its
-digest is the BLAKE3 hash of its length and chunk hashes, so a shard owner can verify its chunks against a list that the
-sender signed once, and no second hashing pass is needed.
+digest is the BLAKE3 hash of its length and chunk hashes, so a member that receives only a slice can verify its chunks
+against a list that the sender signed once, and no second hashing pass is needed.
 """
 
 import math
@@ -18,53 +18,56 @@ from blake3 import blake3
 Vector = npt.NDArray[np.float32]
 
 MAX_SIZE = 2**31
-"""Maximum elements per vector."""
+"""The most elements that a gradient vector may have."""
 MAX_CHUNKS = 64
 MIN_CHUNK = 1024
 DTYPE = np.dtype("<f4")
 BLOCK = 16 * 1024
-"""Elements summed at a time."""
+"""The number of elements that `sum_into` adds at a time, so that they stay in the CPU cache."""
 ROW = 4096
-"""Squares accumulated in float32 before switching to float64."""
+"""The number of squares that `squared_norm` adds in float32 before it continues in float64."""
 NORM_SLACK = 1.01  # far above the factor by which the computed norms of one vector differ between machines
 TINY = 1e-30
 MIN_COMPARED = 3
-"""The fewest contributions among which a false one can be told by its norm."""
+"""The fewest gradients in a step among which a false one can be recognized by its norm."""
 
 
 def chunk_length(size: int) -> int:
-    """Return the elements per chunk for a vector of `size`; the last chunk may be shorter."""
+    """Return the elements per chunk, the unit of hashing, for a vector of `size` elements. The last may be shorter."""
     return max(MIN_CHUNK, math.ceil(size / MAX_CHUNKS))
 
 
 @lru_cache(maxsize=4096)
 def combine(size: int, digests: tuple[bytes, ...]) -> bytes:
-    """Combine chunk digests into the digest of a vector of `size` elements."""
+    """Return the digest of a whole vector of `size` elements, given the `digests` of its chunks."""
     # A peer chooses the list. Without lengths, it could move the boundaries and so authorize other chunks.
     delimited = b"".join(len(digest).to_bytes(4, "big") + digest for digest in digests)
     return blake3(b"hydra-vector/3" + size.to_bytes(8, "big") + delimited).digest()
 
 
 def vector_digest(vector: Vector) -> bytes:
-    """Return the digest that identifies a contribution or result in a record."""
+    """Hash a gradient vector, and return the digest by which a step's record identifies it."""
     chunk = chunk_length(len(vector))
     cuts = range(0, len(vector), chunk)
     return combine(len(vector), tuple(blake3(raw(vector[at : at + chunk])).digest() for at in cuts))
 
 
 def raw(vector: Vector) -> memoryview:
-    """Return a vector's little-endian float32 bytes; zero-copy where possible."""
+    """Return a vector's little-endian float32 bytes, without copying them where possible."""
     return np.ascontiguousarray(vector, dtype=DTYPE).data.cast("B") if len(vector) else memoryview(b"")
 
 
 def from_bytes(raw: bytes | bytearray | memoryview) -> Vector:
-    """View bytes as a vector without copying."""
+    """Return a float32 vector that views these little-endian bytes, without copying them."""
     return np.frombuffer(raw, dtype=DTYPE)
 
 
 @lru_cache(maxsize=64)
 def shards(size: int, peers: tuple[str, ...], shares: tuple[int, ...] = ()) -> Mapping[str, tuple[int, int]]:
-    """Map peers to (start, stop) shards in proportion to `shares` (equal by default), omitting empty shards."""
+    """Divide a vector of `size` elements among `peers` at chunk boundaries, and return each peer's `(start, stop)`.
+
+    The slices are proportional to `shares`, or equal without them. Peers whose slices are empty are omitted.
+    """
     chunk = chunk_length(size)
     count = math.ceil(size / chunk)
     ends = list(accumulate(shares or (1,) * len(peers), initial=0))
@@ -74,7 +77,7 @@ def shards(size: int, peers: tuple[str, ...], shares: tuple[int, ...] = ()) -> M
 
 
 def squared_norm(part: Vector) -> float:
-    """Return the sum of squares, which is non-finite if and only if an element is."""
+    """Return the sum of the squares of a vector's elements. It is non-finite if and only if an element is."""
     rows = part[: len(part) // ROW * ROW].reshape(-1, ROW)
     rest = part[len(rows) * ROW :]
     with np.errstate(over="ignore", invalid="ignore"):
@@ -89,16 +92,16 @@ def squared_norm(part: Vector) -> float:
 
 
 def weights(samples: Sequence[int], clips: Sequence[float]) -> tuple[float, ...]:
-    """Return each contribution's weight in the mean: samples x clip / total samples."""
+    """Return the factor of each member's gradient in the average: its share of all `samples`, times its clip factor."""
     total = sum(samples) or 1
     return tuple(n * c / total for n, c in zip(samples, clips, strict=True))
 
 
 def sum_into(out: Vector, parts: Sequence[Vector], weights: Sequence[float], initial: Vector | None = None) -> None:
-    """Write `initial` + sum(weight x part) to `out`.
+    """Write the weighted sum of the vectors `parts` to `out`, starting from `initial` if it is given.
 
-    Sums in the given order, in cache-sized blocks. Each product and sum is rounded to float32 separately, so the result
-    is bit-identical on every machine, even if the sum is split across calls.
+    The parts are added in the given order, in cache-sized blocks. Each product and sum is rounded to float32
+    separately, so the result has the same bits on every machine, even if the sum is split across calls.
     """
     weighted = [(part, DTYPE.type(weight)) for part, weight in zip(parts, weights, strict=True) if weight]
     scratch = np.empty(min(BLOCK, len(out)), DTYPE)
@@ -122,13 +125,16 @@ def sum_into(out: Vector, parts: Sequence[Vector], weights: Sequence[float], ini
 def clip_factors(
     norms: Sequence[float], samples: Sequence[int], slack: float, max_norm: float = 0.0
 ) -> tuple[float, ...]:
-    """Return the factor, at most 1, that scales each contribution down to `slack` times its expected norm.
+    """Return the factor, at most 1, by which each member's gradient is scaled down, so that no liar dominates a step.
+
+    A gradient is limited to `slack` times the norm that the others' gradients suggest for its batch size.
 
     Args:
-        norms: The signed L2 norm of each contribution.
+        norms: The signed L2 norm of each gradient.
         samples: The size of each local batch.
-        slack: The factor by which a contribution's norm may exceed the expected norm; 0 disables clipping.
-        max_norm: The norm to which the optimizer clips the whole result, or 0 if it does not.
+        slack: The factor by which a gradient's norm may exceed the expected norm; 0 disables clipping.
+        max_norm: The norm to which the optimizer clips the averaged gradient, or 0 if it does not. It takes the place
+            of the others' norms if there are too few to compare.
     """
     counted = [(norm, count) for norm, count in zip(norms, samples, strict=True) if count]
     # A lone contribution is the result, so the optimizer bounds it.

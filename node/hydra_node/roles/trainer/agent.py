@@ -48,11 +48,11 @@ _log = logging.getLogger(__name__)
 
 
 class BannedError(HydraError):
-    """The trainer failed an audit, so it was slashed and removed from the job."""
+    """This trainer failed an audit of its gradients, so it was removed from the job and its stake was slashed."""
 
 
 class JobEarnings:
-    """What the job of `monitor` owes this trainer.
+    """Checks the pay that validators propose for a trainer in the job of `monitor`, and claims it once it is final.
 
     Attributes:
         statement: What the latest final result says about this trainer.
@@ -69,10 +69,14 @@ class JobEarnings:
 
     @property
     def is_banned(self) -> bool:
+        """Whether the chain has banned this trainer from the job for failing an audit."""
         return bool(self._client.history.find(TrainerBanned, job_id=self._job_id, trainer=self._client.address))
 
     async def follow_rounds(self) -> None:
-        """Review each result that can still be appealed, and claim after each final one, until canceled."""
+        """Check each division of pay that the validators propose, and claim this trainer's share once it is final.
+
+        It runs until canceled.
+        """
         reviewed = claimed = None
         while True:
             await self._monitor.next_poll()
@@ -90,9 +94,10 @@ class JobEarnings:
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def keep_segments(self) -> None:
-        """Fetch each segment once it is certified, until canceled. The review of a result needs them anyway.
+        """Download the records of the job's training steps as soon as validators certify them, until canceled.
 
-        They are the evidence for this trainer's pay. If only a lone validator had them, its disk could take that along.
+        They are the evidence for this trainer's pay, and the check of a proposed result needs them. If only a lone
+        validator had them, they could be lost with its disk.
         """
         kept = 0
         while True:
@@ -106,7 +111,11 @@ class JobEarnings:
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def claim_all(self) -> int:
-        """Release the stake and claim, once the job has ended. Return the wei that it has paid in all."""
+        """After the job has ended, release this trainer's stake and claim its remaining pay.
+
+        Returns:
+            The wei that the job has paid this trainer in all.
+        """
         client = self._client
         await asyncio.to_thread(registration.release_ended, client)
         rounds = settlements.settled_rounds(client.history, self._job_id)
@@ -121,6 +130,7 @@ class JobEarnings:
         return paid
 
     def raise_if_banned(self) -> None:
+        """Raise BannedError, with the offense and what to do next, if this trainer was banned from the job."""
         if self.is_banned:
             offense = self.statement.offense or "failed an audit"
             slashed = self._client.about_money(" and slashed")
@@ -131,7 +141,10 @@ class JobEarnings:
             )
 
     async def review(self, proposed: ResultProposed) -> None:
-        """Warn of a result that slashes or underpays this trainer. Appealing is left to the operator."""
+        """Warn the user if a result that validators propose slashes or underpays this trainer, or cannot be checked.
+
+        The warning says how to appeal, which is left to the user.
+        """
         try:
             complaint = await asyncio.to_thread(self._complaint, proposed)
         except (StorageError, InvalidSettlementError, InvalidEvidenceError) as error:
@@ -191,7 +204,9 @@ MIN_UTILIZATION = 0.1  # the fraction of `min_pay` below which a job counts as s
 
 
 class Trainer:
-    """Takes part in the job that a `JobFinder` has chosen, with that finder's peer, wallet and options.
+    """Takes part in one training job: it stakes, joins, computes gradients and claims its pay. See `run`.
+
+    It uses the peer, the wallet and the options of the `JobFinder` that has chosen the job.
 
     Attributes:
         idle: Set once the trainer only awaits its pay, so that the machine is free for another job.
@@ -217,7 +232,9 @@ class Trainer:
         return self._session.stop_reason is StopReason.MOVED_ON
 
     async def run(self) -> None:
-        """Join, train and claim. Safe to cancel or kill at any time: a new trainer resumes from the chain.
+        """Join the job, train until it ends, and claim the pay.
+
+        It is safe to cancel or kill at any time, because a new trainer resumes from the chain.
 
         Raises:
             RegistrationError: The wallet cannot stake or join the job.
@@ -235,7 +252,7 @@ class Trainer:
                         await session.benchmark_once_seated(self._finder)
                         continue
                     async with session.loaded(self._options.worker):
-                        # The committee begins each launch at the head, which is the last step that it has certified.
+                        # Each launch, a run of the swarm between restarts, begins at the last certified step.
                         while await session.wait_for_launch():
                             await session.fetch_checkpoint()
                             # In each step: compute and sign a gradient, reduce it with the swarm, and apply the sum.
@@ -342,7 +359,10 @@ class Trainer:
         self._report(Notice(f"dropped job {self._job_id}: {reason}", Topic.JOB_FAILED))
 
     async def _watch_seat(self) -> None:
-        """Report when this trainer gets or loses its seat. While it has none, look for one in another job."""
+        """Report when this trainer gets or loses its place in the job.
+
+        While it has none, look for one in another job.
+        """
         session = self._session
         monitor = self._monitor
         job_id = self._job_id
@@ -399,7 +419,10 @@ class Trainer:
                 return
 
     def _formation_seconds(self) -> float:
-        """Return how long to wait for the first launch. Leaving before the draw would hand the lead to who stays."""
+        """Return how long to wait for training to begin.
+
+        Leaving before the leader is drawn would favor whoever stays.
+        """
         clock = certification_timing.committee_timing(self._client.deployment.chain_id)
         duration = lifecycle.job_state(self._client.history, self._job_id).duration
         return certification_timing.application_seconds(self.job.spec, clock, duration) + FORMATION_SECONDS
@@ -468,18 +491,18 @@ async def train(
     report: Listener,
     attend: Callable[[set[int]], None] = lambda _: None,
 ) -> None:
-    """Earn by training the job that `options` selects or, with `options.follow`, every suitable job.
+    """Earn pay by training the job that `options` selects or, with `options.follow`, one suitable job after another.
 
     Args:
         host: The running peer and its block store.
         client: A chain client with the trainer's wallet.
         options: The job, the stake and the resource limits.
         report: Receives the events. A job ends with `Done`, which has its totals.
-        attend: Called with the jobs in progress whenever they change.
+        attend: Called with the IDs of the jobs in progress whenever they change.
 
     Raises:
         BannedError: The trainer failed an audit. It takes no further job, but first finishes those in progress.
-        HydraError: The job is invalid, or unsuitable for this machine or wallet. A follower only reports that.
+        HydraError: The job is invalid, or unsuitable for this machine or wallet. With `follow`, that is only reported.
     """
     await asyncio.to_thread(disk.discard_restored_jobs, host.store, options.folder, client.history)
     finder = JobFinder(host, client, options, report, attend)

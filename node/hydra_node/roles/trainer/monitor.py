@@ -1,4 +1,4 @@
-"""A trainer's view of its job on chain, which outlasts outages of the RPC endpoint."""
+"""Keeps a trainer informed of its job's state on the chain, also through outages of the RPC endpoint."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -25,16 +25,18 @@ T = TypeVar("T")
 
 
 class JobMonitor:
-    """Follows the chain for all of a trainer's tasks. During an outage, it keeps the last state.
+    """Polls the chain for the state of a trainer's job, on behalf of all its tasks. An outage leaves the last state.
+
+    A *seat* is a place for a trainer in the job, and a *launch* is one run of the job's swarm between restarts.
 
     Attributes:
         recovery: Waits out the failures that can pass, such as a full disk at `folder`.
-        head: The committee's certificates and restarts so far.
-        enrollment: Everyone who joined.
-        active: The wallets of the trainers that have a seat, by peer.
-        waiting: The wallets of the trainers that wait for a seat, by peer.
-        admitted: The active peers that the current launch admits.
-        validators: The peers of the committee.
+        head: The certified head: the validators' certificates and restarts so far.
+        enrollment: Every trainer that has joined.
+        active: The wallets of the trainers that have a seat, by peer ID.
+        waiting: The wallets of the trainers that wait for a seat, by peer ID.
+        admitted: The active peers that may take part in the current launch.
+        validators: The peer IDs of the job's validators.
         is_closed: Whether training must stop, because the job has ended, was canceled or nears its deadline.
     """
 
@@ -53,32 +55,37 @@ class JobMonitor:
         self._polled = asyncio.Event()
 
     def report(self, event: Event) -> None:
-        """Tell the operator about this job."""
+        """Pass an event on to the user, marked with this job's ID."""
         self._report(structs.replace(event, job=self.job_id))
 
     async def run(self) -> None:
-        """Update the attributes after each poll, until canceled."""
+        """Poll the chain and update this monitor's view of the job after each poll, until canceled."""
         updates = self.client.poller.subscribe()
         while True:
             await self.retry(lambda: updates.next(Urgency.WORKING))
             self._read_history()
+            # Setting and clearing the event wakes only the tasks that are waiting now, so each waits for a fresh poll.
             self._polled.set()
             self._polled.clear()
 
     async def next_poll(self) -> None:
+        """Wait until the monitor has next read the job's state from the chain."""
         await self._polled.wait()
 
     async def until(self, condition: Callable[[], object]) -> None:
-        """Return as soon as `condition` holds. It may concern the clock or the battery, so no outage delays it."""
+        """Wait until `condition` is true. It is checked after each poll of the chain, and at least every two seconds.
+
+        An outage of the chain thus delays no condition that concerns the clock or the battery.
+        """
         while not condition():
             await race(self.next_poll(), asyncio.sleep(2 * TICK_SECONDS))
 
     async def until_ended(self) -> None:
-        """Wait for the job's end, and advance the job if no validator does."""
+        """Wait until the job has ended on the chain. If no validator sends the transactions that are due, send them."""
         await self.retry(lambda: lifecycle.wait_for(self.client, self.job_id, lambda job: job.ended_at, "its end"))
 
     async def retry(self, call: Callable[[], Awaitable[T]]) -> T:
-        """Repeat `call` through any outage, so that the trainer stays available to its peers."""
+        """Await `call`, and repeat it after failures that can pass, such as an unreachable chain or a full disk."""
         return await self.recovery.run(call)
 
     def _read_history(self) -> None:

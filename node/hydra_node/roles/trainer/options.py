@@ -1,4 +1,4 @@
-"""What the owner of a machine tells its trainer."""
+"""The settings with which a machine's owner runs a trainer: which jobs it takes, its stake, and its limits."""
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
@@ -15,16 +15,16 @@ from hydra_node.runner.sandbox import JobSandbox
 
 
 class RemoteWorkers(Protocol):
-    """Other devices that compute for a trainer, such as a gateway's browsers."""
+    """Other devices that compute gradients on a trainer's behalf, such as the browsers connected to a gateway."""
 
     def admit(self, spec: TrainingSpec) -> None:
-        """Raise HydraError unless the job's terms allow them."""
+        """Raise HydraError unless the job with this `spec` allows remote devices to compute its gradients."""
 
     async def prepare(self, sandbox: JobSandbox) -> None:
-        """Raise HydraError unless they can compute the gradients of the job that `sandbox` has opened."""
+        """Raise HydraError unless the remote devices can compute the gradients of the job that `sandbox` has opened."""
 
     def serving(self, job: StoredJob, sandbox: JobSandbox) -> AbstractAsyncContextManager[RemoteGradient]:
-        """Offer them the job that `sandbox` has opened, while the context is active."""
+        """Return a context that offers the job in `sandbox` to the remote devices, and yields their interface."""
 
 
 @dataclass(slots=True)
@@ -57,14 +57,20 @@ class TrainerOptions:
     workload: Callable[..., TrainingWorkload] = TrainingWorkload
 
     def least_hourly_pay(self, client: ChainClient) -> int:
-        """Return `min_pay` or its default, in wei. By default, a member of a hosted network works for any pay."""
+        """Return the least pay per hour of computation, in wei, for which the trainer takes a job by itself.
+
+        That is `min_pay` if it is set. The default is 0.1 tokens, or 1 wei on a hosted network.
+        """
         if self.min_pay is not None:
             return self.min_pay
         # Not zero, since a trainer notices a stalled job by earning less than this.
         return client.currency.at_least("0.1") if client.rpc.host_key is None else 1
 
     def planned_stake(self, client: ChainClient) -> int:
-        """Return the unallocated stake to reach before joining the next job, in wei. Blocking."""
+        """Return how much free stake, in wei, the trainer should have before it joins its next job. Blocking.
+
+        With `follow`, stake that other jobs hold counts toward `stake`. Tokens that are `owed` are never staked.
+        """
         wanted = self.stake
         if self.follow:
             wanted = max(0, wanted - sum(allocations(client.history, client.address).values()))

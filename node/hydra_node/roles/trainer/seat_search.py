@@ -1,8 +1,9 @@
-"""How volunteers spread over the open jobs without talking to each other. Sans-IO.
+"""How volunteers spread over the open jobs without talking to each other. This module does no I/O.
 
-Each applies where it is most needed. Volunteers that choose at the same instant can still crowd one job, or wait for
-each other in different ones, and applicants on chain may never show up. So a volunteer that gets no seat moves on to
-a job that has a free one. It waits a random time first, or two volunteers would keep swapping their jobs.
+Each applies for a *seat*, a place as a trainer, where it is most needed. Volunteers that choose at the same instant can
+still crowd one job, or wait for each other in different ones, and applicants on chain may never show up. So a volunteer
+that gets no seat moves on to a job that has a free one. It waits a random time first, or two volunteers would keep
+swapping their jobs.
 """
 
 import random
@@ -14,12 +15,12 @@ from hydra_node.protocol.jobs.seats import Occupancy
 
 MAX_DOUBLINGS = 4
 FULL_JOB_PATIENCE = 0.2
-"""The fraction of its usual time that a volunteer waits in a job whose seats are all taken."""
+"""The fraction of its usual time that a volunteer waits for a place in a job that already has all its trainers."""
 
 
 @dataclass
 class SeatSearch:
-    """The search of one `wallet` for a seat."""
+    """Decides in which open job a volunteer's `wallet` applies for a place as a trainer, and how long it waits."""
 
     wallet: str
     rng: random.Random = field(default_factory=random.Random)
@@ -27,7 +28,7 @@ class SeatSearch:
     _left_in_move: dict[int, int] = field(default_factory=dict, init=False)
 
     def rank(self, jobs: Mapping[int, Occupancy]) -> list[int]:
-        """Return the IDs of the jobs, beginning with the one to apply for."""
+        """Return the IDs of `jobs` in the order in which to apply for them, those that most need a trainer first."""
 
         def preference(job_id: int) -> tuple[float, ...]:
             job = jobs[job_id]
@@ -45,16 +46,19 @@ class SeatSearch:
         return sorted(jobs, key=preference)
 
     def patience(self, clock: CommitteeTiming) -> float:
-        """Draw the seconds to wait for a free seat. They double with each move, which costs gas and a model's load."""
+        """Return a random number of seconds to wait for a place in a job before moving to another job.
+
+        The time doubles with each move, because a move costs gas and loading a model.
+        """
         backoff: int = 2 ** min(self._moves, MAX_DOUBLINGS)
         return clock.seat_seconds * backoff * self.rng.uniform(1, 2)
 
     def move_on(self, job_id: int) -> None:
-        """Note that a job gave no seat, so that all others with a free seat are tried first."""
+        """Note that a job has given this trainer no place, so that all other jobs with a free place are tried first."""
         self._moves += 1
         self._left_in_move[job_id] = self._moves
 
     def reset(self) -> None:
-        """Forget the moves so far, because the wallet has a seat."""
+        """Forget which jobs gave no place and how often the trainer has moved, because it now has a place."""
         self._moves = 0
         self._left_in_move.clear()

@@ -1,4 +1,9 @@
-"""Choose a job, and check it before staking, so that nothing is locked for a job that this machine cannot run."""
+"""Chooses a trainer's next job, and checks it before staking, so that nothing is locked for a job that cannot run here.
+
+A small dataset is downloaded before training starts. Sixteen trainers that each download 1.5 GB of samples from one
+home would wait for hours, although each trains on a sixteenth of them in a pass. A trainer therefore fetches a large
+dataset on demand: in each step, only the shards of its own samples.
+"""
 
 import asyncio
 import logging
@@ -52,7 +57,10 @@ from hydra_node.system import filesystem
 from hydra_node.system.allocator import release_freed_memory
 
 MAX_PINNED_BYTES = 16 * 10**6
-"""The largest dataset that is downloaded in advance. The first few batches would touch most of its shards anyway."""
+"""The largest dataset that a trainer downloads whole before it starts.
+
+The first batches would touch most of it anyway.
+"""
 MAX_RETRY_SECONDS = 3600.0
 PAUSE_POLL_SECONDS = 0.25
 MAX_UNATTENDED_DAYS = 14  # the longest that a job which a trainer chose by itself may hold its stake
@@ -60,23 +68,30 @@ _BEST_SPEED = 1e12  # in samples/s; a job that is not worthwhile at this speed i
 
 
 JOB_FAULTS = (RunawayJobError, InvalidSamplesError, *INVALID_DATA, *INVALID_CONTENT)
-"""The errors for which a job is dropped. They follow from its files, so trying again would not help."""
+"""The errors for which a trainer gives up a job for good.
+
+They follow from its files, so trying again would not help.
+"""
 
 _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
 class DroppedJobs:
-    """One file for each dropped job, below the trainer's `folder`. All methods block.
+    """Remembers on disk which jobs a trainer has given up as faulty, so that it does not retry them after a restart.
 
-    Every network counts its jobs from 1, so the files are kept apart by the network of `client`.
+    Each job has one file below the trainer's `folder`. Every network counts its jobs from 1, so the files are kept
+    apart by the network of `client`. All methods block.
     """
 
     folder: Path
     client: ChainClient
 
     def add(self, job_id: int, reason: str) -> None:
-        """Remember a job. A full disk must not keep the trainer from its pay, so it only causes a warning."""
+        """Record that the trainer has given up a job, and why.
+
+        A full disk must not keep the trainer from its pay, so a failure only causes a warning.
+        """
         path = self._path(job_id)
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -86,12 +101,12 @@ class DroppedJobs:
             _log.warning("cannot note that job %d was dropped: %s", job_id, error)
 
     def reason(self, job_id: int) -> str:
-        """Return why a job was dropped, or an empty string if it was not."""
+        """Return why the trainer has given up a job, or an empty string if it has not."""
         path = self._path(job_id)
         return path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
 
     def discard(self, job_id: int) -> None:
-        """Give a job another chance."""
+        """Forget that the trainer has given up a job, so that it may try the job again."""
         filesystem.remove(self._path(job_id))
 
     def _path(self, job_id: int) -> Path:
@@ -100,15 +115,15 @@ class DroppedJobs:
 
 
 class ChosenJob(NamedTuple):
-    """A job for a `Trainer`.
+    """A job that `JobFinder` has selected for a `Trainer`, with the result of testing it on this machine.
 
     Attributes:
         job: The job's spec and terms.
         samples_per_s: This machine's speed, within its CPU limit.
         sandbox: The sandbox that has reproduced the job's first gradient. The trainer must close it.
-        fault: If not empty, why the job is dropped. This wallet has had a seat in it, and must leave and claim.
-        needs_seat: Whether a hosted network withholds the samples until this wallet has a seat. The speed is then
-            unknown, and the trainer must call `JobFinder.benchmark` once it is seated.
+        fault: If not empty, why the job is given up. This wallet has had a place in it, and must leave and claim.
+        needs_seat: Whether a hosted network withholds the samples until this wallet has a seat (a place as a trainer).
+            The speed is then unknown, and the trainer must call `JobFinder.benchmark` once it has one.
     """
 
     job: StoredJob
@@ -120,10 +135,12 @@ class ChosenJob(NamedTuple):
 
 @dataclass
 class JobFinder:
-    """Finds the jobs of one process. See `train` for the arguments.
+    """Finds training jobs that suit this machine and wallet, and tests each before any stake is locked.
+
+    `train` explains the arguments.
 
     Attributes:
-        retry_at: The monotonic time at which to try each skipped job again; infinite for a dropped one.
+        retry_at: The monotonic time at which to try each skipped job again; infinite for one that is given up.
     """
 
     host: Host
@@ -136,16 +153,19 @@ class JobFinder:
     _taken: set[int] = field(default_factory=set, init=False)
 
     async def next_job(self) -> ChosenJob:
-        """Wait for a suitable job. If the options name one, return that, or raise a HydraError that says why not."""
+        """Wait until an open job suits this machine, and return it.
+
+        If the options name a job, return that one at once, or raise a HydraError that says why it is unsuitable.
+        """
         if self.options.job_id is not None:
             await asyncio.to_thread(self.client.history.refresh)
             return await self._take(self.options.job_id)
         return await self._wait_for_job()
 
     async def until_seat_elsewhere(self, job: StoredJob) -> int:
-        """Wait until it is time to give up on a seat in `job`, and return another job that has a free one.
+        """Wait a while for a place as a trainer in `job`, and then return the ID of another job that has a free one.
 
-        Cancel this once the trainer is seated. Another task must keep the chain's history current.
+        Cancel this once the trainer has got its place. Another task must keep the chain's history current.
         """
         client = self.client
         clock = certification_timing.committee_timing(client.deployment.chain_id)
@@ -159,9 +179,10 @@ class JobFinder:
                 return other
 
     async def seat_elsewhere(self, job_id: int, *, frees_stake: bool = False) -> int | None:
-        """Return another job with a free seat for this wallet, if there is one, and prefer it to this one.
+        """Return the ID of another job that has a free place for this trainer, or None if there is none.
 
-        If leaving this job `frees_stake`, the other one may need that.
+        From then on, that job is preferred to the current one, `job_id`. If leaving the current job `frees_stake`, that
+        stake counts toward what the other one requires.
         """
         freed = 0
         if frees_stake:
@@ -176,7 +197,7 @@ class JobFinder:
 
     @cached_property
     def search(self) -> SeatSearch:
-        """This wallet's search for a seat."""
+        """The state of this wallet's search for a place as a trainer, which ranks the open jobs."""
         return SeatSearch(self.client.address)
 
     def _vacancies(self, freed: int = 0) -> dict[int, Occupancy]:
@@ -205,12 +226,12 @@ class JobFinder:
         return stake >= terms.stake
 
     def release(self, job_id: int) -> None:
-        """Note that a job is no longer in progress."""
+        """Note that this process no longer works on a job, so that the job may be chosen again."""
         self._taken.discard(job_id)
         self.attend(self._taken)
 
     def defer(self, job_id: int, spent: float) -> None:
-        """Skip a job for ten times the seconds `spent` on it, and for twice as long with each repetition."""
+        """Skip a job for a while after it has failed: for ten times the seconds `spent` on it, and longer each time."""
         doubled = min(10 * spent * 2 ** self._deferrals[job_id], MAX_RETRY_SECONDS)
         if self.retry_at.get(job_id) != math.inf:
             self.retry_at[job_id] = time.monotonic() + max(RETRY_SECONDS, 10 * spent, doubled)
@@ -333,9 +354,11 @@ class JobFinder:
             self.report(Notice(text, Topic.FETCHING, job=job_id))
 
     async def benchmark(self, job: StoredJob, sandbox: JobSandbox, *, is_new: bool) -> float:
-        """Fetch a job into a sandbox, check this machine's arithmetic, and return its samples/s. Raises HydraError.
+        """Download a job into `sandbox`, check that this machine reproduces its first gradient, and return samples/s.
 
-        For a job that `is_new` to this wallet, it raises RegistrationError if that speed does not earn enough.
+        Raises:
+            RegistrationError: The job `is_new` to this wallet, and would not pay enough at that speed.
+            HydraError: The job is unavailable or invalid, or this machine computes other bits.
         """
         job_id = job.job_id
         spec = job.spec
@@ -382,7 +405,10 @@ class JobFinder:
 
 
 def on_demand_bytes(ipfs: IpfsClient, spec: TrainingSpec) -> int:
-    """Return the size of a job's dataset if trainers fetch the dataset on demand, and else 0. Blocking."""
+    """Return the size of a job's dataset if it is so large that trainers fetch samples as they need them, or else 0.
+
+    Blocking.
+    """
     size = open_dataset(ipfs, Cid.parse(spec.dataset)).nbytes
     return size if size > MAX_PINNED_BYTES else 0
 
@@ -396,10 +422,10 @@ def _training_jobs(client: ChainClient, state: State) -> list[int]:
 
 
 def open_jobs(client: ChainClient, identity: Identity, search: SeatSearch) -> list[int]:
-    """Return the active jobs that have work or pay for this wallet. It sends no request.
+    """Return the IDs of the active training jobs that have work or pay for this wallet, the best first.
 
-    Jobs that this peer has in progress come first, because their quorum may depend on it; then those in which it
-    could get a seat, as `search` ranks them; then those that only have pay.
+    Jobs that this peer has in progress come first, because their quorum may depend on it; then those in which it could
+    get a place, as `search` ranks them; then those that only have pay. It sends no request.
     """
     in_progress = []
     unseated = {}
@@ -424,7 +450,7 @@ def open_jobs(client: ChainClient, identity: Identity, search: SeatSearch) -> li
 
 
 def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:
-    """Raise RegistrationError unless a job is open, can pay for `samples` and can form its first view."""
+    """Raise RegistrationError unless a job is open, can pay for `samples`, and needs few enough trainers."""
     registration.require_open(client, job_id)
     job = job_state(client.history, job_id)
     terms = training_terms(client.history, job_id)
@@ -445,10 +471,11 @@ def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:
 
 
 def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per_s: float, min_pay: int) -> None:
-    """Raise RegistrationError unless this machine earns `min_pay` wei per hour and has time for a step.
+    """Raise RegistrationError unless a job pays this machine `min_pay` wei per hour and leaves it time for one step.
 
-    Stake stays allocated until a job ends, even if the job stalls. A long one therefore needs the operator's choice,
-    except on a hosted network, where the stake is worth nothing and a job has a week to spare by default.
+    Stake stays allocated until a job ends, even if the job stalls. A job that may last over `MAX_UNATTENDED_DAYS` is
+    therefore refused too, except on a hosted network, where the stake is worth nothing and a job has a week to spare by
+    default.
     """
     terms = training_terms(client.history, job_id)
     remedy = f"to join it anyway, pass --job {job_id}"

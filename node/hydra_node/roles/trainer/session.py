@@ -1,4 +1,8 @@
-"""A trainer's work with a swarm: wait for a launch, return to the head, train, and journal each step."""
+"""A trainer's work with a job's swarm: it waits for a launch, restores the last certified state, trains and logs steps.
+
+A *launch* is one run of the swarm between restarts. Each step is written to the trainer's journal, from which the
+validators fetch it.
+"""
 
 import asyncio
 import contextlib
@@ -63,7 +67,7 @@ _log = logging.getLogger(__name__)
 
 
 def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
-    """Return the seconds that a slow but honest trainer needs to compute and send one contribution.
+    """Return the seconds that a slow but honest trainer needs to compute and send one gradient, for use in timeouts.
 
     The other members' arrival times are no substitute: an empty local batch or a forged gradient takes no time.
     """
@@ -73,7 +77,13 @@ def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
 
 
 class StopReason(Enum):
-    """Why a trainer has stopped working on an unfinished job."""
+    """Why a trainer has stopped working on an unfinished job.
+
+    Attributes:
+        NEVER_BEGAN: Training did not start for a long time, and another job has a free place.
+        DROPPED: The job is faulty or unsuitable, and is given up for good.
+        MOVED_ON: The job gave no place or has stalled, and another job has a free place.
+    """
 
     NEVER_BEGAN = auto()
     DROPPED = auto()
@@ -85,12 +95,12 @@ class _Participation:
     """A trainer's time in the swarm of one launch.
 
     Attributes:
-        head: The job's head when this trainer entered the swarm.
+        head: The job's certified head when this trainer entered the swarm.
         steps: The number of steps that the journal reaches.
         is_founding: Whether this trainer is among the swarm's first members, who must bring the state.
         has_successors: Whether the swarm went on without this trainer. It is set when `swarm` is released.
         was_ejected: Whether the swarm has ended this participation. The trainer may have a seat again by now.
-        checkpoint: The state at the head with its place in the log, until the swarm takes it over.
+        checkpoint: The last certified state with its place in the log, until the swarm takes it over.
         state_digest: The digest of the workload's state, if that is the launch's first.
         records: The digest of each uncertified step.
         committed_at: The monotonic time at which each uncertified step was committed.
@@ -110,13 +120,15 @@ class _Participation:
 
 
 class TrainingSession:
-    """The stages of training that `Trainer.run` calls. The journal outlasts the process; `monitor` must be running.
+    """Does a trainer's computing in one job: it loads the model, joins the job's swarm, and stores each step on disk.
+
+    `Trainer.run` calls its stages in order. The stored steps outlast the process. `monitor` must be running.
 
     Attributes:
         samples_per_s: This machine's speed in the job, within its CPU limit.
         credited: This trainer's samples in the steps so far, certified or not.
         stop_reason: Why the trainer has stopped, if it has. Setting it ends the training.
-        needs_seat: Whether the job is still to be tried out, which takes a seat. See `ChosenJob`.
+        needs_seat: Whether the job can be tested only once this trainer has a place in it. See `ChosenJob`.
     """
 
     def __init__(self, host: Host, monitor: JobMonitor, chosen: ChosenJob, options: TrainerOptions) -> None:
@@ -143,23 +155,23 @@ class TrainingSession:
 
     @property
     def wants_work(self) -> bool:
-        """Whether the job has uncertified steps that this trainer would work on."""
+        """Whether the job is open and has steps left, and this trainer is enrolled in it and has not given it up."""
         return self._has_work() and self.stop_reason is None
 
     @property
     def awaits_seat(self) -> bool:
-        """Whether this trainer has not been given a seat yet, or has lost it."""
+        """Whether this trainer waits for the validators to give it a place in the job, for the first time or again."""
         return self._host.peer_id in self._monitor.waiting
 
     @property
     def may_train(self) -> bool:
-        """Whether the machine's owner also allows that now, with the limits under which the model was loaded."""
+        """Whether this trainer should compute now: the job has work, and the owner has not paused or changed limits."""
         needs_reload = self._loaded_under != self._options.worker or self._sandbox.is_closed
         is_outdated = self._loaded is not None and needs_reload
         return self.wants_work and not is_outdated and not self._options.pause_reason()
 
     def serving(self) -> AbstractContextManager[None]:
-        """Serve the journal to the committee and the other trainers while the context is active."""
+        """Return a context in which the job's validators and trainers can download this trainer's stored steps."""
 
         def admits(peer: str) -> bool:
             return peer in self._monitor.validators or peer in self._monitor.active
@@ -167,7 +179,10 @@ class TrainingSession:
         return serve_journal(self._host, self._protocol, self._journal, self._status, admits)
 
     async def benchmark_once_seated(self, finder: JobFinder) -> None:
-        """Wait for a first seat, and then fetch and try the job. Return early if this trainer may not train."""
+        """Wait until this trainer first gets a place in the job, and then download the job and measure its speed here.
+
+        A hosted network gives the samples only to a job's trainers. It returns early if this trainer may not train.
+        """
         monitor = self._monitor
         await monitor.until(lambda: monitor.client.address in monitor.enrollment.seated_in or not self.may_train)
         if not self.may_train:
@@ -183,7 +198,10 @@ class TrainingSession:
 
     @contextlib.asynccontextmanager
     async def loaded(self, worker: WorkerOptions) -> AsyncIterator[None]:
-        """Open the job in its sandbox, and offer to take part in launches while the context is active."""
+        """Return a context in which the job's model is loaded in its sandbox, so that this trainer is ready to train.
+
+        `worker` gives the device and the limits. Leaving the context frees the model.
+        """
         self.samples_per_s *= worker.cpu_limit / self._loaded_under.cpu_limit  # the owner may have changed it
         self._grace = grace_seconds(self._spec, self.samples_per_s)
         self._loaded_under = worker
@@ -206,7 +224,7 @@ class TrainingSession:
                 yield
 
     def unload(self) -> None:
-        """End the sandbox, and let go of everything that has the model's size."""
+        """Close the job's sandbox, and free the model and everything else of its size. It can be loaded again later."""
         self._sandbox.close()
         self._sandbox = JobSandbox()
         self._loaded = None
@@ -216,7 +234,11 @@ class TrainingSession:
         part.is_active = False
 
     async def wait_for_launch(self) -> bool:
-        """Wait until the committee has begun a launch that admits this trainer. Return False if it may not train."""
+        """Wait until the validators have started a run of the job's swarm (a launch) that admits this trainer.
+
+        Returns:
+            True, or False as soon as this trainer may no longer train.
+        """
         monitor = self._monitor
         await monitor.until(lambda: self._host.peer_id in monitor.admitted or not self.may_train)
         if not self.may_train:
@@ -231,7 +253,11 @@ class TrainingSession:
         return True
 
     async def fetch_checkpoint(self) -> None:
-        """Return to the state at the head. Only a founder downloads it; others can get a snapshot from the swarm."""
+        """Restore the job's last certified training state from this trainer's own journal, before it joins the swarm.
+
+        If the journal does not have it, a founder of the swarm downloads it from peers. Any other trainer does without,
+        and gets a snapshot from the running swarm.
+        """
         part = self._part
         head = part.head
         state = await asyncio.to_thread(self._journal.rebuild, self._workload.program, head.step, head.state)
@@ -239,7 +265,7 @@ class TrainingSession:
             state = await self._download_state(head)
         if state is None:
             return
-        # With the head's place in the log, this trainer catches up by steps. Without it, it needs a snapshot.
+        # With the certified step's place in the log, this trainer catches up by steps. Without it, it needs a snapshot.
         proof = await asyncio.to_thread(self._journal.proof, head)
         if proof:
             part.checkpoint = await asyncio.to_thread(_pack, proof, state)
@@ -247,10 +273,10 @@ class TrainingSession:
             part.state_digest = await self._workload.resume(state)
 
     async def train(self) -> None:
-        """Run the all-reduce until this trainer should stop. If the swarm goes on without it, leave at once.
+        """Train with the job's swarm until this trainer should stop, and then leave the swarm.
 
-        In each step, the all-reduce calls `TrainingWorkload.contribute` for a gradient, sums all members' gradients,
-        and calls `TrainingWorkload.apply` with the result.
+        In each step, the all-reduce calls `TrainingWorkload.contribute` for a gradient, averages all members'
+        gradients, and calls `TrainingWorkload.apply` with the result.
         """
         part = self._part
         if self._should_stop():
@@ -269,7 +295,11 @@ class TrainingSession:
         part.is_active = False
 
     async def back_off_if_unpaid(self) -> None:
-        """Pause if the swarm has wasted this trainer's work, or it could do so again, segment after segment."""
+        """Pause before training again if the swarm left out this trainer's gradients, or other steps were certified.
+
+        Otherwise a swarm could waste its work again and again. The pause doubles each time, and ends when the
+        validators restart the job.
+        """
         if self._is_left_out():
             omitted = self._workload.omitted
             text = (
@@ -285,7 +315,12 @@ class TrainingSession:
         self._pause_seconds *= 2
 
     async def hand_over(self) -> bool:
-        """Wait a while for a certificate, unless other members hold this trainer's steps. Return if they are safe."""
+        """Before exiting, wait a while for the validators to certify the steps that only this trainer may have stored.
+
+        Returns:
+            Whether exiting loses nothing more: the steps are certified, other trainers hold them, or the job had
+            already been restarted without them.
+        """
         if self._has_successors() or self._has_restarted():
             return True
 
@@ -362,7 +397,7 @@ class TrainingSession:
                     return state
                 await asyncio.sleep(TICK_SECONDS)
 
-        # If the head moves, the swarm has formed without this trainer.
+        # If further steps are certified, the swarm has formed without this trainer.
         unwanted = monitor.until(lambda: monitor.head.step != head.step or self._should_stop())
         return await race(download(), unwanted, self._sources.watch(lambda: monitor.validators.union(monitor.active)))
 
@@ -415,6 +450,7 @@ class TrainingSession:
 
     def _record(self, part: _Participation, swarm: Collective, committed: CommittedStep, state: TrainState) -> None:
         """Write a step to the journal. Runs in the worker thread; training continues if the disk is full."""
+        # The worker thread may still be applying a step of an abandoned launch, which must not enter the journal.
         if part.head.launch != self._part.head.launch:
             return
         head = self._monitor.head
@@ -461,15 +497,16 @@ class TrainingSession:
 
 
 def has_pinned_dataset(store: BlockStore, job: StoredJob) -> bool:
-    """Return whether a trainer has downloaded a job's whole dataset, so that no step needs to fetch samples."""
+    """Return whether this trainer has downloaded a job's whole dataset, so that no step needs to fetch samples."""
     return tags.exists(store, f"training/{job.job_id}/dataset", Cid.parse(job.spec.dataset))
 
 
 async def download_rest(host: Host, job: StoredJob) -> None:
-    """Download and pin a job's dataset, unless the job takes less than one and a half passes over the dataset.
+    """Download and pin a job's whole dataset during training, if the job makes at least one and a half passes over it.
 
-    Downloaders serve each other, so the sponsor need not send a copy to each. A failure is only logged, because each
-    step fetches the samples that it still lacks, and reports what is wrong with those.
+    Such a job would otherwise wait for the same samples in every pass. Downloaders serve each other, so the sponsor
+    need not send a copy to each. A failure is only logged, because each step fetches the samples that it still lacks,
+    and reports what is wrong with those.
     """
     spec = job.spec
     try:
@@ -496,7 +533,10 @@ def _pack(proof: list[Entry], state: TrainState) -> bytearray:
 
 
 def step_metrics(report: StepReport) -> dict[str, Any]:
-    """Return a step report as JSON values. `samples_per_s` is swarm-wide."""
+    """Convert the report of a training step to the JSON values of a `Step` event.
+
+    `samples_per_s` is the whole swarm's.
+    """
     return {
         "step": report.step,
         "loss": None if report.loss is None else round(report.loss, 5),
