@@ -23,7 +23,6 @@ DEFAULT_PORT = 8545
 _CHAIN_RECORD = "chain.json"
 _SETTINGS = "settings.json"
 _LOCK_SECONDS = 0.2
-_STOP_FIRST = "stop it first: hydra-node devnet down"
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +32,6 @@ class DevnetStatus:
     Attributes:
         chain: The program that runs the chain: "embedded", "ganache" or "anvil".
         chain_id: The chain's ID.
-        block_time: The seconds between blocks. With 0, only a transaction makes a block.
         rpc: The chain's URL on this machine.
         pid: The chain's process ID.
         peer: The multiaddr of the bootstrap peer, or None if it has crashed.
@@ -44,7 +42,6 @@ class DevnetStatus:
 
     chain: str
     chain_id: int
-    block_time: int
     rpc: str
     pid: int
     peer: str | None
@@ -57,7 +54,6 @@ class _Settings(msgspec.Struct, frozen=True):
     """What the devnet last ran with. If `trainers` is None, the devnet is bare: it has no validator either."""
 
     chain: str = "embedded"
-    block_time: int = 1
     trainers: int | None = workers.DEFAULT_TRAINERS
 
     def require_extras(self) -> None:
@@ -98,20 +94,18 @@ class Devnet:
         chain: str | None = None,
         trainers: int | None = None,
         bare: bool = False,
-        block_time: int | None = None,
         port: int | None = None,
         listen: str = "",
         user: str = "",
     ) -> DevnetStatus:
         """Start whatever is not running yet, and return once it is ready for a job.
 
-        `chain`, `trainers` and `block_time` default to what this devnet last ran with.
+        `chain` and `trainers` default to what this devnet last ran with.
 
         Args:
             chain: The backend of a new devnet: "embedded" (the default), "ganache" or "anvil". It cannot be changed.
             trainers: Run this many trainers, and one validator. A new devnet has two trainers.
             bare: Run no validator and no trainers, until a later call gives `trainers`.
-            block_time: Seconds between blocks; 1 for a new devnet. With 0, only a transaction makes a block.
             port: The chain's port. By default 8545 if it is free; 0 picks any free one.
             listen: HOST:PORT of the bootstrap peer. By default, a free port on loopback.
             user: An address to top up to 20,000 HYDRA, with ether for gas.
@@ -122,9 +116,9 @@ class Devnet:
         """
         with self._locked():
             url = self._url()
-            settings = self._choose_settings(chain, block_time, trainers, bare=bare, is_running=url is not None)
+            settings = self._choose_settings(chain, trainers, bare=bare)
             if url and port and not url.endswith(f":{port}"):
-                raise HydraError(f"the devnet is already running at {url}", remedy=_STOP_FIRST)
+                raise HydraError(f"the devnet is already running at {url}", remedy="first run: hydra-node devnet down")
             settings.require_extras()
             url = self._chain_up(settings, port)
             bootstrap = services.BootstrapPeer(self.folder)
@@ -172,7 +166,6 @@ class Devnet:
         return DevnetStatus(
             chain=settings.chain,
             chain_id=chains.CHAIN_ID,
-            block_time=settings.block_time,
             rpc=record.details,
             pid=record.process.pid,
             peer=services.BootstrapPeer(self.folder).address(),
@@ -216,9 +209,7 @@ class Devnet:
             remedy = "delete it, and give the devnet's --chain to the next: hydra-node devnet up"
             raise HydraError(f"{path} is corrupt ({error})", remedy=remedy) from None
 
-    def _choose_settings(
-        self, chain: str | None, block_time: int | None, trainers: int | None, *, bare: bool, is_running: bool
-    ) -> _Settings:
+    def _choose_settings(self, chain: str | None, trainers: int | None, *, bare: bool) -> _Settings:
         """Complete the given settings with the saved ones. Raises HydraError if this devnet cannot run with them."""
         if chain is not None and chain not in chains.PROGRAMS:
             raise HydraError(f"unknown chain {chain[:80]!r}", expected=", ".join(chains.PROGRAMS))
@@ -227,7 +218,7 @@ class Devnet:
         if trainers is not None and not 0 <= trainers <= workers.MAX_TRAINERS:
             raise HydraError(f"cannot run {trainers} trainers", expected=f"0 to {workers.MAX_TRAINERS}")
         saved = self._saved_settings()
-        given = {"chain": chain, "block_time": block_time, "trainers": trainers}
+        given = {"chain": chain, "trainers": trainers}
         changes = {name: value for name, value in given.items() if value is not None}
         settings = msgspec.structs.replace(saved or _Settings(), **changes)
         if bare:
@@ -240,10 +231,6 @@ class Devnet:
                 remedy=f"omit --chain to resume it; for a new devnet, use another HYDRA_HOME, "
                 f"or stop this one and move {self.folder} away",
             )
-        if saved and is_running and settings.block_time != saved.block_time:
-            raise HydraError(f"the devnet already runs with --block-time {saved.block_time}", remedy=_STOP_FIRST)
-        if settings.trainers is not None and settings.block_time == 0:
-            raise HydraError("with --block-time 0, no deadline of a job passes", remedy="use another, or --bare")
         return settings
 
     def _chain_up(self, settings: _Settings, port: int | None) -> str:
@@ -256,7 +243,7 @@ class Devnet:
                 # These are left over from a chain that crashed, whose port another may take.
                 workers.down(self.folder)
                 data = self.folder / "data"
-                spec = chains.ChainSpec(settings.chain, settings.block_time, data=data, mnemonic=mnemonic(self.folder))
+                spec = chains.ChainSpec(settings.chain, data=data, mnemonic=mnemonic(self.folder))
                 chain = on_failure.enter_context(_launch(spec, port, self.folder / "chain.log"))
                 url = chain.rpc_url
                 supervisor.PidFile(chain.child.identity, url).save(self.folder / _CHAIN_RECORD)

@@ -5,21 +5,12 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-import msgspec
-
 from hydra_node.system import filesystem, supervisor
 from hydra_node.system.processes import python_command
 
 START_SECONDS = 30.0
 _START = ("-m", "hydra_node", "volunteer", "start", "--no-train", "--foreground", "--json")
 _SHARED_SETTINGS = ("HYDRA_LOG", "HYDRA_TRUSTED_MODELS")
-
-
-class _Serving(msgspec.Struct, frozen=True):
-    """The address at which a daemon serves, and the HOST:PORT that it was asked for."""
-
-    address: str
-    listen: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,22 +20,18 @@ class BootstrapPeer:
     directory: Path
 
     def up(self, listen: str) -> str:
-        """Start the devnet's bootstrap peer on `listen`, a HOST:PORT, unless it runs there. Return its multiaddr.
+        """Start the devnet's bootstrap peer, which must not be running, on `listen`. Return its multiaddr.
 
         With port 0, it prefers the port that it had last time. Raises ProcessFailedError if it cannot start.
         """
-        record = supervisor.find(self._file("json"), _Serving)
-        if record and record.details.listen == listen:
-            return record.details.address
-        self.down()
         # The port file outlives the process, because other nodes have saved its address.
         previous = self._file("port")
         if listen.endswith(":0") and previous.exists():
             try:
-                return self._start(listen, listen.removesuffix("0") + previous.read_text(encoding="ascii"))
+                return self._start(listen.removesuffix("0") + previous.read_text(encoding="ascii"))
             except supervisor.ProcessFailedError:
                 filesystem.remove(previous)  # another process has taken the port
-        return self._start(listen, listen)
+        return self._start(listen)
 
     def down(self) -> bool:
         """Stop the devnet's bootstrap peer. Return False if it was not running."""
@@ -52,19 +39,19 @@ class BootstrapPeer:
 
     def address(self) -> str | None:
         """Return the multiaddr of the devnet's bootstrap peer, or None if it is not running."""
-        record = supervisor.find(self._file("json"), _Serving)
-        return record.details.address if record else None
+        record = supervisor.find(self._file("json"), str)
+        return record.details if record else None
 
     def _file(self, suffix: str) -> Path:
         return self.directory / f"peer.{suffix}"
 
-    def _start(self, wanted: str, listen: str) -> str:
+    def _start(self, listen: str) -> str:
         command = python_command(*_START, "--data-dir", str(self.directory / "peer"), "--listen", listen)
         # The empty values keep the daemon out of this machine's default network.
         environment = environment_for(self.directory) | {"HYDRA_BOOTSTRAP": "", "HYDRA_RPC": ""}
         child = supervisor.start("the devnet's peer", command, self._file("log"), environment=environment)
         address = str(child.wait_for_event("serving", START_SECONDS)["address"])
-        supervisor.PidFile(child.identity, _Serving(address, wanted)).save(self._file("json"))
+        supervisor.PidFile(child.identity, address).save(self._file("json"))
         filesystem.write_private(self._file("port"), re.findall(r"/tcp/(\d+)", address)[-1].encode())
         return address
 

@@ -142,7 +142,7 @@ def test_devnet_resumes_its_chain_after_a_restart(kind: str, tmp_path: Path) -> 
     devnet, user = Devnet(tmp_path / "devnet"), Wallet.create().address
     assert devnet.status() is None
     try:
-        first = devnet.up(chain=kind, bare=True, block_time=2, port=0)
+        first = devnet.up(chain=kind, bare=True, port=0)
         assert devnet.status() == first and first.contracts is not None
         assert devnet.up(chain=kind, port=0) == first
         assert devnet.fund(user, "7 HYDRA") == 7 * HYDRA
@@ -153,7 +153,7 @@ def test_devnet_resumes_its_chain_after_a_restart(kind: str, tmp_path: Path) -> 
             devnet.up(chain="anvil" if kind == "embedded" else "embedded")
         back = devnet.up(port=0)
         assert back.pid != first.pid and not back.workers
-        assert (back.chain, back.block_time, back.contracts) == (kind, 2, first.contracts)
+        assert (back.chain, back.contracts) == (kind, first.contracts)
         assert ChainClient(Rpc(back.rpc), Deployment.load(back.deployment)).token.balance_of(user) == 7 * HYDRA
     except ChainNotInstalledError as error:
         pytest.skip(str(error))

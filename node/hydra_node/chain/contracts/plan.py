@@ -73,9 +73,6 @@ class Parameters:
         self.profile = profile
         self.overrides = overrides
 
-    def __repr__(self) -> str:
-        return f"Parameters({self.profile}, {self.overrides})"
-
     @classmethod
     def nearest(cls, values: Values, decimals: int = DECIMALS) -> Self:
         """Describe a deployment's parameter `values` as the preset profile with the fewest overrides to give them."""

@@ -20,7 +20,6 @@ def up(
     bare: Annotated[bool, typer.Option("--bare", help="Run no validator or trainers, and fund no wallet.")] = False,
     chain: Annotated[str | None, typer.Option(help="For a new devnet: embedded (default), ganache or anvil.")] = None,
     port: Annotated[int | None, typer.Option(min=0, max=65535, help="JSON-RPC port. Default: 8545 if free.")] = None,
-    block_time: Annotated[int | None, typer.Option(min=0, help="Seconds between blocks. At first, 1.")] = None,
     *,
     client: Client,
     output: Output,
@@ -40,15 +39,7 @@ def up(
     elif _is_wallet_chosen(client.session):
         user = client.create_wallet(exist_ok=True)  # prompts before the slow part
     output.report(Busy("waiting for the devnet"))
-    status = devnet.up(
-        chain=chain,
-        trainers=trainers,
-        bare=bare,
-        block_time=block_time,
-        port=port,
-        listen=listen,
-        user=user,
-    )
+    status = devnet.up(chain=chain, trainers=trainers, bare=bare, port=port, listen=listen, user=user)
     text = f"{status.chain} chain {status.chain_id} at {status.rpc}, peer at {status.peer}"
     output.event("up", text, directory=devnet.folder, **asdict(status))
     if client.config.rpc not in ("", status.rpc):

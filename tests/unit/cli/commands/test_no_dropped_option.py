@@ -54,7 +54,6 @@ def test_a_second_value_is_refused(path: tuple[str, ...], command: Any) -> None:
         (node, "devnet up --wallet=ada", "no effect without --trainers"),
         (node, "devnet up --bare --trainers=1", "cannot be used with --bare"),
         (node, "devnet up --chain=embedded", "created with --chain anvil"),
-        (node, "devnet up --block-time=5", "already runs with --block-time 1"),
         (node, "volunteer start --no-train --stake=5", "cannot be used with --no-train"),
         (node, "volunteer start --foreground", "--foreground needs --no-train"),
         (node, f"{CAMPAIGN} texts.json --scale=2", "--scale has no effect"),
@@ -70,7 +69,7 @@ def test_a_second_value_is_refused(path: tuple[str, ...], command: Any) -> None:
 )
 def test_an_option_without_effect_is_refused(app: Any, arguments: str, reason: str, monkeypatch: Any) -> None:
     Path("devnet").mkdir()
-    Path("devnet/settings.json").write_text('{"chain": "anvil", "block_time": 1, "trainers": null}')
+    Path("devnet/settings.json").write_text('{"chain": "anvil", "trainers": null}')
     monkeypatch.setattr(Devnet, "_url", lambda _: "http://127.0.0.1:8545")
     assert reason in str(CliRunner().invoke(app, arguments).exception)
 
