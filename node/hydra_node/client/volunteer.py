@@ -11,8 +11,7 @@ from hydra_node.chain.contracts.client import CONNECT_TIMEOUT
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.daemon import LOG_FILE, activity, background, pause, volunteer_folder
-from hydra_node.daemon.activity import Activity
-from hydra_node.daemon.earnings import Earning, earnings_of
+from hydra_node.daemon.activity import Activity, Earning, earnings_of
 from hydra_node.daemon.enrollment import Enrollment, lasting_password_file
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy

@@ -6,7 +6,7 @@ the `enrollment` that allows training. `saved_password` lets the process start a
 that.
 
 `training` starts a trainer, also one in the foreground. Its `governor` applies the owner's limits, a `pause` and the
-`owner_load`, and publishes the trainer's `activity`, from which `earnings` are estimated. The pause and the activity
+`owner_load`, and publishes the trainer's `activity`, from which earnings are estimated. The pause and the activity
 are files, so the trainer and the commands work whether or not the other is running.
 """
 

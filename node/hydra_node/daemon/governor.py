@@ -61,7 +61,8 @@ class Governor:
     def __init__(self, source: LimitSource, activity: Activity) -> None:
         self._source = source
         self._limits = source.defaults
-        self._pause_reason = ""
+        self.pause_reason = ""
+        """Why the trainer should pause, as of the latest check, or "" if it may work."""
         self._stage = ""
         self._settings_error = ""
         self._meter = LoadMeter()
@@ -70,10 +71,6 @@ class Governor:
         self._published = activity
         self._publishing = threading.Lock()
         self._observing = threading.Lock()
-
-    def current_pause_reason(self) -> str:
-        """Return why the trainer should pause, as of the latest check, or "" if it may work."""
-        return self._pause_reason
 
     def observe(self, event: Event) -> None:
         """Update the trainer's status report with one of its events. It is safe to call from any thread."""
@@ -93,9 +90,9 @@ class Governor:
         """
         state = ComputerState.TRAINING if self._activity.state is TrainerState.TRAINING else ComputerState.READY
         reason = self._stage
-        if self._pause_reason:
+        if self.pause_reason:
             state = ComputerState.PAUSED
-            reason = self._pause_reason
+            reason = self.pause_reason
             for own_words, plain_words in _FOR_THE_HOST.items():
                 reason = reason.replace(own_words, plain_words)
         cores = self._limits.usable_threads
@@ -138,13 +135,13 @@ class Governor:
 
         asked = pause.current(self._source.home)
         restricted = restriction(self._limits, datetime.datetime.now().time(), is_on_battery=power.is_on_battery())
-        self._pause_reason = str(asked or restricted or self._owner_demand())
+        self.pause_reason = str(asked or restricted or self._owner_demand())
 
         report = replace(self._activity, limits=self._limits.describe())
-        if self._pause_reason and report.state is TrainerState.TRAINING:
-            report = replace(report, detail=f"about to pause, because {self._pause_reason}")
-        elif self._pause_reason:
-            report = replace(report, state=TrainerState.PAUSED, detail=self._pause_reason)
+        if self.pause_reason and report.state is TrainerState.TRAINING:
+            report = replace(report, detail=f"about to pause, because {self.pause_reason}")
+        elif self.pause_reason:
+            report = replace(report, state=TrainerState.PAUSED, detail=self.pause_reason)
         self._publish(report)
         return self._limits
 

@@ -106,7 +106,7 @@ async def train_within(
     hosted network, for the organizer. `me` is this process's entry in the registry, which lists the trainer's jobs.
     """
     governor = Governor(limits, Activity.starting(limits.home, session.wallet_name, host.directory))
-    governed = replace(options, pause_reason=lambda: options.pause_reason() or governor.current_pause_reason())
+    governed = replace(options, pause_reason=lambda: options.pause_reason() or governor.pause_reason)
     lines = ProgressLines(report, client.currency)
 
     def apply(now: Limits) -> None:

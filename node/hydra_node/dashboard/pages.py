@@ -12,7 +12,7 @@ import msgspec
 
 from hydra_node.chain.contracts.lifecycle import end_reason, phase_of
 from hydra_node.client.volunteer import VolunteerStatus
-from hydra_node.daemon.earnings import earnings_of
+from hydra_node.daemon.activity import earnings_of
 from hydra_node.dashboard import training
 from hydra_node.dashboard.actions import PageAction
 from hydra_node.dashboard.tasks import TaskStatus

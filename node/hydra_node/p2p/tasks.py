@@ -61,6 +61,13 @@ async def cancel_all(tasks: Iterable[asyncio.Task[Any]]) -> None:
     await asyncio.gather(*canceled, return_exceptions=True)
 
 
+def first_error(error: Exception) -> Exception:
+    """Return the first exception inside nested ExceptionGroups, or `error` itself if it is no group."""
+    while isinstance(error, ExceptionGroup):
+        error = error.exceptions[0]
+    return error
+
+
 async def race(*work: Coroutine[Any, Any, _T]) -> _T:
     """Run coroutines concurrently, and return the result or raise the error of the first one that ends.
 

@@ -31,6 +31,7 @@ from hydra_node.ipfs.errors import (
     StorageError,
     StorageUnavailableError,
 )
+from hydra_node.p2p.tasks import first_error
 
 MIN_FREE_BYTES = 16 * 2**20
 """The space below which a disk counts as full."""
@@ -160,9 +161,7 @@ class Recovery:
 
         The user is told of a temporary failure, unless one with the same cause has occurred recently.
         """
-        first = error
-        while isinstance(first, ExceptionGroup):
-            first = first.exceptions[0]
+        first = first_error(error)
         cause = transient_cause(first)
         # Not every error of a full disk says so, such as one that has crossed from the block store's server.
         is_of_storage = any(isinstance(each, OSError | sqlite3.Error | StorageError) for each in _origins(first))

@@ -10,9 +10,9 @@ import pytest
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node.bootstrap import check_bootstrap_peer
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport import probe
+from hydra_node.roles.participant.diagnostics import check_bootstrap_peer
 from tests.support.p2p.peers import address_of, peer
 
 

@@ -133,10 +133,10 @@ async def test_a_running_trainer_follows_its_owner(
     volunteer.pause()
     with register(tmp_path, Rank.EXCLUSIVE):
         async with asyncio.timeout(30), trainer.enforce_limits(applied.put_nowait):
-            assert trainer.current_pause_reason() and volunteer.status().trainers[0].state is TrainerState.PAUSED
+            assert trainer.pause_reason and volunteer.status().trainers[0].state is TrainerState.PAUSED
             assert str(trainer.describe()[0]).endswith("is paused (paused by its owner)")
             volunteer.resume()
-            await until(lambda _: not trainer.current_pause_reason())
+            await until(lambda _: not trainer.pause_reason)
             trainer.observe(Notice("skipping job 3: it does not fit in memory; raise the limit", Topic.PASSED_OVER))
             trainer.observe(Notice("job 2 has paid"))
             (told,) = trainer.describe()
@@ -147,7 +147,7 @@ async def test_a_running_trainer_follows_its_owner(
             assert "outside the hours" in volunteer.status().trainers[0].detail
             config.update({"hours": "at night"}, tmp_path)
             await until(lambda _: "keeping the earlier limits" in caplog.text)
-            assert (await applied.get()).threads == 3 and trainer.current_pause_reason()
+            assert (await applied.get()).threads == 3 and trainer.pause_reason
         assert volunteer.status().trainers[0].state is TrainerState.STOPPED
 
 

@@ -17,11 +17,11 @@ from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.blockstore import tags
-from hydra_node.ipfs.blockstore.fetching import first_error
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
+from hydra_node.p2p.tasks import first_error
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
 from hydra_node.protocol.campaigns.prompt_assignment import Answers
 from hydra_node.protocol.campaigns.scores import Standing

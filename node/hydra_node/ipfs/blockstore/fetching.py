@@ -199,11 +199,3 @@ async def feed_block(walk: unixfs.FileWalk, block: bytes) -> bytes:
     """
     is_leaf = walk.wanted is not None and walk.wanted.codec is Multicodec.RAW
     return walk.feed(block) if is_leaf else await to_decoding_thread(walk.feed, block)
-
-
-def first_error(group: ExceptionGroup[Exception]) -> Exception:
-    """Return the first exception in an ExceptionGroup that is not itself a group."""
-    error: Exception = group
-    while isinstance(error, ExceptionGroup):
-        error = error.exceptions[0]
-    return error

@@ -241,13 +241,10 @@ class Bootstrapper:
         self._table = protocol.table
         self.extra: list[Address] = []
         """Further addresses to query in every pass."""
-        self._new_contacts: deque[Contact] = deque(maxlen=NEW_CONTACTS_PER_PASS)
+        self.new_contacts: deque[Contact] = deque(maxlen=NEW_CONTACTS_PER_PASS)
+        """The nodes that have lately entered the routing table, which the next pass queries."""
         self.first_attempt = asyncio.Event()
         """Set when the first attempt finishes, successfully or not."""
-
-    def on_contact(self, contact: Contact) -> None:
-        """Schedule a query to a node that was just added to the routing table."""
-        self._new_contacts.append(contact)
 
     async def run(self, configured: list[Address], saved: list[Address], after_pass: Callable[[], None]) -> None:
         """Ask bootstrap nodes for this node's neighbors until canceled, less and less often while nothing changes.
@@ -263,8 +260,8 @@ class Bootstrapper:
             entries = [*configured, *self.extra]
             if not configured or not self._table.contacts():
                 entries += saved
-            newcomers = [contact.address for contact in self._new_contacts]
-            self._new_contacts.clear()
+            newcomers = [contact.address for contact in self.new_contacts]
+            self.new_contacts.clear()
             discovered = await self._discover(dict.fromkeys(entries + newcomers))
             self.first_attempt.set()
             isolated = not self._table.contacts()
@@ -440,6 +437,7 @@ class Dht:
         self._identity = identity
         self._state_file = state_file
         self._clock = clock
+        self._loop = asyncio.get_running_loop()
         self._storage = RecordStore()
         self._published: dict[str, _Published] = {}
         self._wakeup = asyncio.Event()
@@ -487,7 +485,7 @@ class Dht:
             raise InvalidDhtRecordError(f"invalid DHT TTL: {ttl:g} s", expected=f"1 to {MAX_TTL}")
         record = self._make(key, value, ttl)
         interval = min(REPUBLISH_SECONDS, ttl / 3)
-        item = self._published[key] = _Published(value, ttl, self._now() + interval, interval, record.sequence)
+        item = self._published[key] = _Published(value, ttl, self._loop.time() + interval, interval, record.sequence)
         self._wakeup.set()
         count = await self._store(record)
         item.replicated = count > 0
@@ -566,9 +564,6 @@ class Dht:
         if self._state_file is not None and self.contacts:
             save_state(self._state_file, ([contact.address for contact in self.contacts], self._sequence))
 
-    def _now(self) -> float:
-        return asyncio.get_running_loop().time()
-
     def _make(self, key: str, value: bytes, ttl: float) -> Record:
         """Sign a record whose sequence number exceeds all earlier ones, including those of previous runs."""
         now = self._clock()
@@ -622,7 +617,7 @@ class Dht:
         now = self._clock()
         for item in self._published.values():
             if not item.replicated:
-                item.due = self._now()
+                item.due = self._loop.time()
         mine = {location_of(key) for key in self._published}
         handed_over: list[Record] = []
         for location in self._near_to(contact)[:MAX_HANDED_OVER]:
@@ -634,7 +629,7 @@ class Dht:
                 handed_over += self._storage.get(location, now)
         self._protocol.replicate(contact, handed_over[:MAX_HANDED_OVER])
         self._wakeup.set()
-        self._bootstrapper.on_contact(contact)
+        self._bootstrapper.new_contacts.append(contact)
         if len(self.contacts) == 1:
             # Save the first contact immediately, so that the node can rejoin after an early crash.
             self.save()
@@ -654,11 +649,11 @@ class Dht:
     async def _republish_loop(self) -> None:
         while True:
             self._wakeup.clear()
-            now = self._now()
+            now = self._loop.time()
             due = [key for key, item in self._published.items() if item.due <= now]
             for key in due:
                 await self._republish(key)
-            wait = min((item.due for item in self._published.values()), default=now + 3600) - self._now()
+            wait = min((item.due for item in self._published.values()), default=now + 3600) - self._loop.time()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(max(0.0, wait)):
                     await self._wakeup.wait()
@@ -668,7 +663,7 @@ class Dht:
         if item is None:
             return
         item.interval = min(item.interval * 2, item.ttl / 3)
-        item.due = self._now() + item.interval
+        item.due = self._loop.time() + item.interval
         record = self._make(key, item.value, item.ttl)
         item.sequence = record.sequence
         item.replicated = await self._store(record) > 0

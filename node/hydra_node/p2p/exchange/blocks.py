@@ -27,7 +27,6 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from cachetools import FIFOCache, TTLCache
 
 from hydra_node.ipfs.blockstore import tags
-from hydra_node.ipfs.blockstore.fetching import first_error
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import ContentNotFoundError, StorageError
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
@@ -37,7 +36,7 @@ from hydra_node.p2p.errors import BlockRefusedError, BlockUnavailableError, Malf
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.node.peer import BLOCKS_PROTOCOL, PeerNode
-from hydra_node.p2p.tasks import cancel_all, race
+from hydra_node.p2p.tasks import cancel_all, first_error, race
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 from hydra_node.system.logs import log_refusal

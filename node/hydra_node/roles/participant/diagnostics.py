@@ -28,11 +28,12 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.address import PeerAddress, is_loopback
 from hydra_node.p2p.admission import Membership
+from hydra_node.p2p.dht.records import CLOCK_SKEW
 from hydra_node.p2p.errors import PeerError, PeerUnreachableError
 from hydra_node.p2p.host import default_listen_address, parse_listen
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node.bootstrap import check_bootstrap_peer
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
+from hydra_node.p2p.transport.probe import probe
 from hydra_node.protocol.jobs import peer_discovery
 from hydra_node.session.session import Session
 from hydra_node.system import allocator, extras, terminal
@@ -354,3 +355,26 @@ async def _working_relay(node: PeerNode) -> PeerAddress:
             else:
                 return relay
     raise PeerError(failure)
+
+
+async def check_bootstrap_peer(entry: PeerAddress) -> PeerAddress:
+    """Test that a node could join the network through a bootstrap peer, and return the address at which that answered.
+
+    Raises:
+        PeerError: The name is unknown, the port is closed or silent, another peer answers, or the clocks disagree.
+    """
+    failures = []
+    for address in await entry.resolve():
+        try:
+            offset = (await probe(address.endpoint, address.relay or address.peer_id)).clock_offset
+        except PeerError as error:
+            failures.append(error.what)
+            continue
+        if abs(offset) > CLOCK_SKEW:  # each would take the other's DHT records for expired or invalid
+            direction = "behind" if offset > 0 else "ahead of"
+            raise PeerError(
+                f"this machine's clock is {abs(offset) / 60:.0f} minutes {direction} that of {entry.endpoint}",
+                remedy="correct the date, time and time zone",
+            )
+        return address
+    raise PeerUnreachableError("; ".join(failures))
