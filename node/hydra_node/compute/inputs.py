@@ -1,4 +1,7 @@
-"""Open a job's program and dataset in the block store. Sandboxes import this module, so it leaves out the chain."""
+"""Open a training job's program (its graphs and initial weights) and its dataset in the content-addressed store.
+
+Sandboxes import this module, so it must not import the chain client.
+"""
 
 from __future__ import annotations
 
@@ -17,14 +20,14 @@ if TYPE_CHECKING:
     from hydra_node.compute.engine.program import Program
 
 MAX_PROGRAM_FILES = 2048
-"""Weights take a file for each 32 MiB or more, so this allows for 60 GB."""
+"""The most files in a program's folder. Each file of weights holds at least 32 MiB, so this allows for 60 GB."""
 PROGRAM_EXTRA_BYTES = 256 << 20
-"""Allowance for the graphs, the tokenizer and the config in a program's folder."""
+"""The bytes that a program's folder may take besides its weights: for the graphs, the tokenizer and the config."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoredFile:
-    """A file of a program's folder in the block store."""
+    """One file of a job's program in the block store, with the `size` in bytes that its folder states for it."""
 
     ipfs: IpfsClient
     name: str
@@ -32,7 +35,10 @@ class StoredFile:
     size: int
 
     def read_bytes(self) -> bytes:
-        """Return exactly `size` bytes. Raises StorageError, also if the folder states a false size."""
+        """Return the file's content.
+
+        Raises StorageError if it is unavailable, or does not have exactly the stated size.
+        """
         content = self.ipfs.cat(self.cid, self.size)
         if len(content) != self.size:
             raise MalformedNodeError(f"{self.cid} has {len(content):,} bytes", expected=f"the stated {self.size:,}")
@@ -40,7 +46,11 @@ class StoredFile:
 
 
 def program_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
-    """List the folder of a job's program. Raises HydraError if it is larger than the model warrants."""
+    """List the files of a job's program in the block store, without downloading their content.
+
+    Raises:
+        HydraError: The folder is empty, has subfolders, or is larger than the model in the spec can explain.
+    """
     entries = ipfs.ls(Cid.parse(spec.program), MAX_PROGRAM_FILES)
     limit = 4 * spec.parameters + spec.frozen_bytes + PROGRAM_EXTRA_BYTES
     flat = all(entry.kind is not UnixfsKind.DIRECTORY for entry in entries)
@@ -57,21 +67,32 @@ def input_bytes(ipfs: IpfsClient, spec: TrainingSpec) -> int:
 
 
 def max_stored_bytes(content_bytes: int, roots: int = 1) -> int:
-    """Return the most bytes that content under so many `roots` may take with its manifests, directories and nodes."""
+    """Return an upper bound on the bytes that content takes in the block store, including the blocks that link it.
+
+    Args:
+        content_bytes: The total size of the files.
+        roots: The number of separate datasets or folders to which the files belong.
+    """
     return content_bytes + content_bytes // 64 + roots * 2 * MAX_BLOCK_BYTES
 
 
 def open_program(ipfs: IpfsClient, spec: TrainingSpec) -> Program:
-    """Fetch and check a spec's graphs. The weights are read from the block store on demand. See `load_program`."""
+    """Fetch the graphs of a job's program from the block store, and check them against the job's spec.
+
+    The weights are read only when they are needed. See `load_program` for the errors.
+    """
     from hydra_node.compute.engine.program import load_program
 
     return load_program(spec, program_files(ipfs, spec))
 
 
 def open_samples(ipfs: IpfsClient, program: Program) -> SampleSource:
-    """Open a job's dataset for lazy reading and check its first sample.
+    """Open a job's dataset as a source of samples that are read on demand, and check that the first sample is valid.
 
-    Raises InvalidSamplesError, InvalidDataError or StorageError, as does every later read.
+    Raises:
+        InvalidSamplesError: A row does not fit the inputs of the program. Every later read can raise this too.
+        InvalidDataError: The dataset is malformed.
+        StorageError: A block is unavailable.
     """
     from hydra_node.datasets.sharded import open_dataset
 

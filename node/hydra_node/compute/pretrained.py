@@ -1,6 +1,6 @@
-"""Construction of a transformers model from a config and tensors that someone else wrote.
+"""Build a transformers model safely from a config and tensors that an untrusted party wrote.
 
-Exporting a job's model and scoring a campaign both need it. transformers never sees a path or a hub name from such a
+Exporting a job's model and scoring a campaign both need this. transformers never sees a path or a hub name from such a
 config, so its author cannot make the library unpickle, download or run anything.
 """
 
@@ -42,7 +42,14 @@ transformers.logging.disable_progress_bar()
 
 @contextlib.contextmanager
 def translate_library_errors(action: str, remedy: str = "") -> Iterator[None]:
-    """Translate the errors of transformers and peft, which have no common base class, to UnsupportedModelError."""
+    """Turn any exception that transformers or peft raises inside the block into an UnsupportedModelError.
+
+    Those libraries' errors have no common base class. A HydraError passes unchanged.
+
+    Args:
+        action: What the block does. The message reads "cannot {action}: {reason}".
+        remedy: Advice for the user, which is added to the message.
+    """
     try:
         yield
     except HydraError:
@@ -53,7 +60,12 @@ def translate_library_errors(action: str, remedy: str = "") -> Iterator[None]:
 
 
 def parse_config(document: bytes) -> Any:
-    """Parse an untrusted config.json, ignoring loader settings. Raises UnsupportedModelError."""
+    """Parse an untrusted config.json into a transformers config, without the settings that would select code or files.
+
+    Raises:
+        UnsupportedModelError: The config is malformed or too large, or its model type is unknown, quantized or from
+            timm.
+    """
     with translate_library_errors("read the model's config.json"):
         fields = _sanitize(json.loads(document, object_hook=_special_float))
         name = fields.get("model_type")
@@ -93,7 +105,8 @@ def _sanitize(fields: Any) -> Any:
     for name, limit in (("num_labels", _MAX_LABELS), ("num_hidden_layers", _MAX_LAYERS)):
         if isinstance(fields.get(name), int) and fields[name] > limit:
             raise UnsupportedModelError(f"the model's {name} is {fields[name]}", expected=f"at most {limit}")
-    # They become integer keys, and large ones can be chosen to collide, which takes quadratic time.
+    # The keys of these tables become integers. Large ones can be chosen to collide in a dict, which takes quadratic
+    # time.
     for name in ("id2label", "pruned_heads"):
         if isinstance(fields.get(name), dict) and any(len(key) > len(str(_MAX_LABELS)) for key in fields[name]):
             raise UnsupportedModelError(f"the model's {name} has an invalid index", expected=f"at most {_MAX_LABELS}")
@@ -107,14 +120,14 @@ def _sanitize(fields: Any) -> Any:
 def build_model(
     model_class: Any, config: Any, tensors: dict[str, torch.Tensor], max_parameters: int, *, unused: str = ""
 ) -> nn.Module:
-    """Build a float32 model whose weights all come from `tensors`.
+    """Build a transformers model in float32 from a config and tensors in memory, without reading any file.
 
     Args:
         model_class: A transformers class, such as `BertModel`.
-        config: Output of `parse_config`.
-        tensors: The contents of the files written by `save_pretrained`.
-        max_parameters: The size that the job declares, checked before the model is allocated.
-        unused: Prefix of the tensors that may be missing, because the caller ignores their output.
+        config: The result of `parse_config`.
+        tensors: All weights, by the names under which `save_pretrained` writes them.
+        max_parameters: The size that the job declares, which is checked before the model is allocated.
+        unused: The prefix of the tensors that may be missing, because the caller ignores their output.
 
     Raises:
         UnsupportedModelError: The model is larger than declared, or the tensors do not match the config.
@@ -131,13 +144,17 @@ def build_model(
 
 
 def build_on_meta_device(construct: Callable[[Any], nn.Module], config: Any) -> nn.Module:
-    """Return `construct(config)` without allocating its tensors. Raises UnsupportedModelError for too many layers."""
+    """Return the model `construct(config)` on torch's meta device, where its tensors have shapes but take no memory.
+
+    Use it to inspect an untrusted architecture. Raises UnsupportedModelError if the model has too many modules.
+    """
     counter = itertools.count()
 
     def count(*_: object) -> None:
         if next(counter) > _MAX_MODULES:
             raise UnsupportedModelError(f"the model has more than {_MAX_MODULES:,} modules")
 
+    # Modules take memory even on the meta device, so they are counted while they are being constructed.
     with nn.modules.module.register_module_module_registration_hook(count), torch.device("meta"):
         return construct(config)
 

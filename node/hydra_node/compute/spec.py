@@ -1,4 +1,4 @@
-"""The training spec: a validated job description with a canonical encoding and hash."""
+"""The training spec: the JSON document that fully describes a training job, and whose hash is stored on chain."""
 
 import hashlib
 from typing import Annotated, Literal, Self
@@ -16,6 +16,7 @@ _MAX_PROVENANCE_BYTES = 56 * 1024
 MAX_TITLE_LENGTH = 100
 MAX_GLOBAL_BATCH = 1 << 20
 MAX_SEATS = 64
+"""The most trainers that can work on one job at the same time."""
 
 _Line = Annotated[Printable, Meta(max_length=256)]
 Fraction = Annotated[float, Meta(ge=0.0, lt=1.0)]
@@ -23,7 +24,7 @@ Rate = Annotated[float, Meta(ge=0.0, le=10.0)]
 
 
 class InvalidSpecError(RefusedInputError):
-    """A training spec failed validation."""
+    """A training job's spec is malformed, has a value out of range, or does not match the hash on chain."""
 
 
 class _OptimizerSpec(Document, frozen=True, kw_only=True, tag_field="name"):
@@ -40,13 +41,13 @@ class _OptimizerSpec(Document, frozen=True, kw_only=True, tag_field="name"):
 
 
 class SgdSpec(_OptimizerSpec, frozen=True, kw_only=True, tag="sgd"):
-    """SGD with momentum and L2 weight decay."""
+    """The settings of SGD with momentum and L2 weight decay, as a training spec states them."""
 
     momentum: Fraction = 0.9
 
 
 class AdamWSpec(_OptimizerSpec, frozen=True, kw_only=True, tag="adamw"):
-    """Adam with decoupled weight decay."""
+    """The settings of AdamW (Adam with decoupled weight decay), as a training spec states them."""
 
     beta1: Fraction = 0.9
     beta2: Fraction = 0.999
@@ -54,19 +55,30 @@ class AdamWSpec(_OptimizerSpec, frozen=True, kw_only=True, tag="adamw"):
 
 
 class MuonSpec(AdamWSpec, frozen=True, kw_only=True, tag="muon"):
-    """Muon for the matrices of LoRA adapters, with Nesterov momentum `beta1`, and AdamW for all other parameters."""
+    """The settings of the Muon optimizer, as a training spec states them.
+
+    Muon updates the matrices of LoRA adapters, with Nesterov momentum `beta1`. All other parameters get AdamW's update.
+    """
 
 
 OptimizerSpec = SgdSpec | AdamWSpec | MuonSpec
 
 
 class Provenance(Document, frozen=True, kw_only=True):
-    """The sponsor's statement of where a job's inputs came from, for the model card. It does not affect training.
+    """The sponsor's statement of where a job's model and data came from.
 
-    `description` says in a few words what is trained. `dataset` is the CID of the data before preprocessing, `model` a
-    hub or folder name. `software` lists the sponsor's library versions. `title` is the sponsor's name for the job; see
-    `job_title`. `data_terms` are those of the data, followed by those of the data on which earlier jobs trained the
-    base model.
+    It is shown to people, and does not affect training.
+
+    Attributes:
+        title: The sponsor's name for the job; see `job_title`.
+        description: A few words on what is trained.
+        model: The hub name or the folder name of the base model.
+        revision: The revision of the base model.
+        model_license: The license of the base model.
+        dataset: The CID of the data before preprocessing.
+        data_terms: The licenses and consent statements of the data, followed by those of the data on which earlier jobs
+            trained the base model.
+        software: The versions of the sponsor's libraries.
     """
 
     title: Annotated[Printable, Meta(max_length=MAX_TITLE_LENGTH)] = ""
@@ -85,31 +97,33 @@ class Provenance(Document, frozen=True, kw_only=True):
 
 
 class EngineSpec(Document, frozen=True, kw_only=True):
-    """The part of a `TrainingSpec` that the engine needs to run a program: its size, data and hyperparameters.
+    """The part of a `TrainingSpec` that is needed to run a job's training steps: model size, data and hyperparameters.
 
-    A sponsor must run its program before it can state the rest of the spec, such as the first gradient's digest.
+    It is a class of its own because a sponsor must run the job once before it can state the rest of the spec, such as
+    the digest of the first gradient.
 
     Attributes:
-        arithmetic: Version of the exact arithmetic that defines every result.
-        dataset: CID of the dataset manifest.
-        parameters: Number of trainable parameters.
-        frozen: Number of elements in the program's other tensors.
-        frozen_bytes: Their size on disk and in memory.
-        optimizer: Optimizer and learning rate schedule.
-        global_batch: Samples per step, summed over all trainers.
-        steps: Number of steps.
-        seed: Seed for shuffling, dropout and the validation split.
-        min_trainers: Trainers required to start; more can join later.
+        arithmetic: The version of the exact arithmetic that defines every result.
+        dataset: The CID of the dataset manifest.
+        parameters: The number of trainable parameters.
+        frozen: The number of elements in the tensors that are not trained.
+        frozen_bytes: The size of those tensors, on disk and in memory.
+        optimizer: The optimizer and its learning rate schedule.
+        global_batch: The samples in each step, summed over all trainers.
+        steps: The number of optimizer steps.
+        seed: The seed for shuffling, dropout and the validation split.
+        min_trainers: The trainers that are required to start. More can join later.
         seats: The most trainers that work on the job at one time. At least `min_trainers`.
-        min_link_speed: Slowest supported uplink in bytes per second, shared by the all-reduce and all validators.
+        min_link_speed: The slowest supported uplink in bytes per second, shared by the all-reduce and all validators.
             Default time limits follow from it.
-        shares: Policy that sizes the local batches.
-        validation_split: Fraction of the dataset that is used for evaluation and never trained on.
-        codec: Quantization of vectors on the wire and on disk; "int8" and "int4" need 1/4 and 1/8 of the bytes.
-        max_grad_norm: Limit on the L2 norm of each step's aggregated gradient; 0 disables it. Validators apply it too,
-            so it bounds what one false step can do even if all trainers collude.
-        clip: How many times longer than the others a contribution may be (see `vectors.clip_factors`); 0 disables it.
-        browsers: Whether the job is planned for browsers. Gateways take no other jobs.
+        shares: The policy that divides each step's samples among the trainers.
+        validation_split: The fraction of the dataset that is used for evaluation and never trained on.
+        codec: The quantization of vectors on the wire and on disk. "int8" and "int4" need 1/4 and 1/8 of the bytes.
+        max_grad_norm: The limit on the L2 norm of each step's aggregated gradient; 0 disables it. Validators apply it
+            too, so it bounds what one false step can do even if all trainers collude.
+        clip: How many times the norm of the other trainers' gradients one trainer's gradient may have before it is
+            scaled down (see `vectors.clip_factors`); 0 disables it.
+        browsers: Whether the job is planned so that browsers can compute it. Gateways take no other jobs.
     """
 
     version: Literal[1] = 1
@@ -138,7 +152,7 @@ class EngineSpec(Document, frozen=True, kw_only=True):
 
     @classmethod
     def make(cls, **fields: object) -> Self:
-        """Build a spec from its attributes, of which nested sections may be dicts. Raises InvalidSpecError."""
+        """Build and validate a spec from keyword arguments. Nested sections may be dicts. Raises InvalidSpecError."""
         try:
             return cls.from_dict(fields)
         except ValidationError as error:
@@ -146,15 +160,15 @@ class EngineSpec(Document, frozen=True, kw_only=True):
 
 
 class TrainingSpec(EngineSpec, frozen=True, kw_only=True):
-    """The complete description of a training job, whose hash is stored on chain. See also `EngineSpec`.
+    """The complete description of a training job, whose hash is stored on chain. `EngineSpec` has the other attributes.
 
     Attributes:
-        program: CID of the folder with the job's graphs and initial weights.
+        program: The CID of the folder with the job's graphs and initial weights.
         first_gradient: The sponsor's digest of the gradient of the first micro-batch. A machine that computes another
-            one declines the job.
-        provenance: Origin of the weights and the data.
-        audit_rate: The share of the steps that the committee replays in full. At 1, every signer replays every step
-            before it certifies it. At 0, not even single contributions are replayed.
+            digest declines the job.
+        provenance: The origin of the weights and the data.
+        audit_rate: The share of the steps that the job's validators recompute in full. At 1, every validator recomputes
+            every step before it certifies that step. At 0, not even single trainers' gradients are recomputed.
     """
 
     program: Annotated[str, Meta(min_length=1, max_length=128)]
@@ -163,12 +177,12 @@ class TrainingSpec(EngineSpec, frozen=True, kw_only=True):
     audit_rate: Annotated[float, Meta(ge=0.0, le=1.0)]
 
     def digest(self) -> bytes:
-        """Return the SHA-256 of the canonical encoding, stored on chain as `specHash`."""
+        """Return the SHA-256 hash of the spec's canonical JSON, which the job's contract stores as `specHash`."""
         return hashlib.sha256(self.canonical_bytes()).digest()
 
 
 def parse(document: bytes) -> TrainingSpec:
-    """Parse untrusted JSON as a spec. Raises InvalidSpecError, whose message names the first invalid field."""
+    """Parse untrusted JSON as a training spec. Raises InvalidSpecError, whose message names the first invalid field."""
     if len(document) > MAX_SPEC_BYTES:
         raise InvalidSpecError(f"the training spec has {len(document)} bytes", expected=f"at most {MAX_SPEC_BYTES}")
     try:
@@ -178,7 +192,11 @@ def parse(document: bytes) -> TrainingSpec:
 
 
 def parse_published(document: bytes, spec_hash: bytes) -> TrainingSpec:
-    """Parse the spec of a job on chain. Raises InvalidSpecError unless it is canonical and has the job's hash."""
+    """Parse the training spec of a job that is on chain, and check it against the `spec_hash` that the contract stores.
+
+    Raises:
+        InvalidSpecError: The document is invalid, is not in canonical form, or has another hash.
+    """
     spec = parse(document)
     if hashlib.sha256(document).digest() != spec_hash or spec.canonical_bytes() != document:
         raise InvalidSpecError(
@@ -190,7 +208,7 @@ def parse_published(document: bytes, spec_hash: bytes) -> TrainingSpec:
 
 
 def vector_format(spec: EngineSpec) -> VectorFormat:
-    """Return the format of the job's contributions and results."""
+    """Return the length and the quantization of the gradient vectors that a job's trainers exchange."""
     return VectorFormat(spec.parameters, CODECS[spec.codec])
 
 

@@ -1,10 +1,10 @@
-"""Compare a trained model with what is free, and decide which of the two a job exports.
+"""Compare a trained model with the baseline on held-out rows, and decide which of the two a job exports.
 
 Taking whichever scores higher on the held-out rows fails when those are few: on 20 rows, the best of ten checkpoints
-often beats a baseline that is really ten points better. Demanding a significant win fails too, because it would
-discard a model that makes 1 mistake in 100 for one that makes 4. The decision is therefore a test of non-inferiority.
-The trained model is exported if it scores at least as well, and if the rows also rule out that it is noticeably worse.
-With few rows or many disagreements, only a clear win does that.
+often beats a baseline that is really ten points better. Demanding a significant win fails too, because it would discard
+a model that makes 1 mistake in 100 for one that makes 4. The decision is therefore a test of non-inferiority. The
+trained model is exported if it scores at least as well, and if the rows also rule out that it is noticeably worse. With
+few rows or many disagreements, only a clear win does that.
 """
 
 from collections.abc import Sequence
@@ -27,22 +27,23 @@ def assess(
     reference: Sequence[Prediction],
     further: Sequence[Prediction] = (),
 ) -> Assessment | None:
-    """Judge a trained model by its predictions for the held-out rows.
+    """Score a trained model on its job's held-out rows, compare it with the baseline, and choose which to export.
 
     Args:
         metric: The metric of the job's task.
-        validation: What the job's plan has prepared.
+        validation: The held-out rows and the baseline, as the job's plan has prepared them.
         trained: The trained model's prediction for each of `validation.rows`.
         reference: The baseline's predictions for the same rows or, without a baseline, those of the untrained model.
         further: The trained model's predictions for rows of other classes, if the held-out rows all have one class.
 
     Returns:
-        None if no row could be scored.
+        The scores, the decision and any warnings, or None if no row could be scored.
     """
     scored = [row for row, pair in enumerate(zip(trained, reference, strict=True)) if all(each.size for each in pair)]
     if not scored:
         return None
     pairs = [(trained[row], reference[row]) for row in scored]
+    # The checkpoint was chosen on these same rows, so an ordinary interval would be too narrow.
     variance_factor = validation.design_effect * statistics.SELECTION_VARIANCE
     voices = []
     if metric is Metric.CHARACTER_ERROR:

@@ -61,7 +61,7 @@ Labels = NDArray[Any]
 
 
 class Candidate(NamedTuple):
-    """A kind of baseline, with the features of the rows that it can learn from.
+    """One kind of simple model that may become a job's baseline, with the features and labels that it learns from.
 
     Attributes:
         method: The kind of model.
@@ -81,7 +81,14 @@ class Candidate(NamedTuple):
 
 
 class FittedBaseline(NamedTuple):
-    """The best free `model`, fitted on all rows, with its `summary` and its `predictions` for held-out `rows`."""
+    """The best simple model for a job's data, against which the trained model is compared.
+
+    Attributes:
+        summary: Its kind and its scores.
+        model: The model, fitted on all rows.
+        rows: The indices of the job's held-out rows that it was scored on.
+        predictions: Its prediction for each of those rows, from a fit that has not seen them.
+    """
 
     summary: Baseline
     model: BaselineModel
@@ -90,12 +97,12 @@ class FittedBaseline(NamedTuple):
 
 
 def fit_baseline(data: sharded.DatasetReader, drafted: Draft, recipe: KnownRecipe) -> FittedBaseline | None:
-    """Fit the baselines for a job's task, and return the best. Blocking.
+    """Fit the simple scikit-learn models that suit a job's task, and return the best as the job's baseline. Blocking.
 
     Args:
         data: The sponsor's dataset.
         drafted: The job's untrained model, with its split and any embeddings.
-        recipe: The draft's recipe.
+        recipe: The description of that model's task and columns.
 
     Returns:
         None if the job holds out no rows, if its model writes text, or if no baseline can be fitted.
@@ -232,7 +239,7 @@ def _sample_rows(split: Split, affordable: int) -> Indices:
 
 
 def ngram_candidate(rows: Indices, texts: Sequence[str], labels: Labels, label: Column) -> Candidate:
-    """Return a linear support vector machine on the TF-IDF of character n-grams, for the `texts` of some `rows`."""
+    """Return a candidate baseline for `texts`: a linear support vector machine on the TF-IDF of character n-grams."""
     # The export lists its n-grams. Those of a single row predict nothing, but could spell out an address in that row.
     vectorizer = ngram_vectorizer(min_df=2, max_features=_MAX_NGRAM_WEIGHTS // len(label.names))
     features = vectorizer.fit_transform(texts)
@@ -246,7 +253,7 @@ def ngram_candidate(rows: Indices, texts: Sequence[str], labels: Labels, label: 
 
 
 def embedding_candidate(embeddings: FrozenEmbeddings, labels: Labels, label: Column) -> Candidate:
-    """Return a logistic regression on the `embeddings` of some rows, which have these `labels`."""
+    """Return a candidate baseline: a logistic regression on the pretrained model's frozen `embeddings` of some rows."""
     from hydra_node.models.huggingface.linear_probe import fit_logistic
 
     def as_model(weight: NDArray[Any], bias: NDArray[Any]) -> BaselineModel:

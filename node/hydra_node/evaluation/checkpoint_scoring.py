@@ -26,7 +26,14 @@ from hydra_node.models.saving import read_recipe
 
 @dataclass(frozen=True)
 class CheckpointScorer:
-    """A job's `model` with the validation `samples` of its curve. All methods block."""
+    """Scores the checkpoints of one job on its validation samples, to build its validation curve. All methods block.
+
+    Attributes:
+        model: Runs the job's evaluation graphs.
+        samples: The validation samples on which every checkpoint is scored.
+        recipe: The description of the model and its task.
+        validation: What the job's plan has prepared, such as the baseline.
+    """
 
     model: FlatModel
     samples: SampleSource
@@ -35,7 +42,10 @@ class CheckpointScorer:
 
     @classmethod
     def of(cls, ipfs: IpfsClient, model: FlatModel, validation: Validation | None = None) -> Self:
-        """Open the validation split of a model's job, with what its plan has prepared. Raises StorageError."""
+        """Create a scorer for the job of `model`, reading its validation samples from the block store.
+
+        Raises StorageError.
+        """
         program = model.program
         _, held_out = open_samples(ipfs, program).split(program.spec)
         recipe = read_recipe(program)

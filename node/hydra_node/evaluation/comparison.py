@@ -21,7 +21,7 @@ from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, decode_recipe
 
 
 class Contender(NamedTuple):
-    """An exported model that is to be scored.
+    """An exported model that is to be scored on a test set, alone or in comparison with others.
 
     Attributes:
         name: What the results call the model, such as "job 2".
@@ -29,7 +29,7 @@ class Contender(NamedTuple):
         job: The number of the model's job, if it is a paid one.
         training: The dataset of the model's job, in which test rows are looked for. None if it is not at hand.
         held_out: The indices of the rows of `training` from which the model has not learned.
-        is_baseline: Whether the model is its job's free or untrained model.
+        is_baseline: Whether the model is its job's baseline or untrained model.
     """
 
     name: str
@@ -52,7 +52,9 @@ class _Run(NamedTuple):
 def evaluate_on_test_set(
     ipfs: IpfsClient, contenders: Sequence[Contender], holdout: Holdout, report: Report
 ) -> list[Outcome]:
-    """Return the outcome of each model on the same rows. Every further model is compared with the first.
+    """Score exported models on the same rows of a test set, overall and by class and group. Return one result for each.
+
+    Every model after the first is also compared with the first.
 
     Raises:
         InvalidDataError: The test set does not fit a model's training data.
@@ -68,6 +70,7 @@ def evaluate_on_test_set(
         groupings = latest.groupings(holdout.group_by)
         runs = [_run(*each) for each in zip(contenders, recipes, readings, strict=True)]
 
+    # Models may fail to score different rows, such as overlong ones, and a paired test needs the same rows for all.
     common = [row for row in range(len(latest.places)) if all(run.predictions[row].size for run in runs)]
     if not common:
         raise InvalidRequestError("every test row is empty or too long for the model", remedy="use another test set")

@@ -1,4 +1,7 @@
-"""A run's results on its validation split, and the decisions that follow from them. The test set plays no part."""
+"""The validation curve of a training run, and what follows from it: the best checkpoint, and when to stop early.
+
+The curve uses only the job's validation split. A test set plays no part in these decisions.
+"""
 
 import math
 from collections.abc import Collection
@@ -11,24 +14,24 @@ from hydra_node.evaluation.metrics import Estimate, Metric
 from hydra_node.evaluation.results import Baseline
 
 MAX_INTERVALS = 10
-"""Into how many parts a run's checkpoints divide it."""
+"""The most checkpoints that a training run scores after its untrained model, at equal distances."""
 MAX_SAMPLES = 10_000
-"""The most validation samples that are run."""
+"""The most validation samples on which one checkpoint is scored."""
 PATIENCE = 3
 """After how many checkpoints without an improvement early stopping ends a run."""
 MIN_SCORED_LABELS, MIN_SCORED_TEXTS = 200, 24
 """The fewest validation samples that a checkpoint is scored on, if there are so many. A text has many targets."""
 CURVE_SHARE = 0.06
-"""The share of a run's computation that its curve may take, unless that would leave fewer samples."""
+"""The share of a run's computation that scoring its checkpoints may take, unless too few samples would be scored."""
 _SCORING_COST = 1 / 3  # of training on the same sample
 _TRAINED_PER_MEASURED = 2  # samples, at least, in a run that cannot stop early
 
 Metrics = dict[str, dict[str, float]]
-"""The fields of a `CurvePoint` and the number of validation `samples`, `before` and `after` training."""
+"""A model's validation figures under the keys "before" and "after" training, each as `metrics_at` returns them."""
 
 
 class Criterion(StrEnum):
-    """What makes a checkpoint the best."""
+    """The validation metric by which the best checkpoint of a training run is chosen."""
 
     ACCURACY = "accuracy"
     """For one class per sample. The loss, which often rises while a classifier still improves, only breaks ties."""
@@ -38,7 +41,7 @@ class Criterion(StrEnum):
 
 @dataclass(frozen=True)
 class CurvePoint:
-    """The results of one checkpoint.
+    """The validation results of one checkpoint of a training run.
 
     Attributes:
         step: The number of optimizer steps that led to it.
@@ -77,19 +80,22 @@ class ValidationCurve:
 
     @property
     def best(self) -> CurvePoint | None:
-        """The point whose checkpoint an export takes, or None before the first. Step 0 is only the last resort."""
+        """The checkpoint with the best validation result, which is the one to export. None if the curve is empty.
+
+        The untrained model at step 0 is chosen only if no later checkpoint has a finite loss.
+        """
         # A continued model may know some held-out rows already, and would win without ever learning its new class.
         trained = [point for point in self.points if point.step and point.loss is not None]
         return min(trained or self.points, key=self._rank, default=None)
 
     @property
     def beats_start(self) -> bool:
-        """Whether any checkpoint does at least as well as step 0."""
+        """Whether any trained checkpoint does at least as well on the validation samples as the untrained model."""
         return any(self._rank(point) < self._rank(self.points[0]) for point in self.points)
 
     @property
     def has_plateaued(self) -> bool:
-        """Whether the last three checkpoints have improved neither the criterion nor the loss."""
+        """Whether training should stop early: three checkpoints in a row improved neither criterion nor loss."""
         # Step 0 does not count: a fitted start often gets worse at the peak learning rate before it gets better.
         trained = [point for point in self.points if point.step]
         earlier, recent = trained[:-PATIENCE], trained[-PATIENCE:]
@@ -100,16 +106,19 @@ class ValidationCurve:
         return not (has_lower_loss or has_fewer_errors)
 
     def with_point(self, new: CurvePoint) -> Self:
-        """Return the curve with another point, which replaces any at the same step."""
+        """Return a copy of the curve with another checkpoint's results, which replace any at the same step."""
         by_step = {point.step: point for point in (*self.points, new)}
         return replace(self, points=tuple(by_step[step] for step in sorted(by_step)))
 
     def point_of(self, checkpoint: str) -> CurvePoint | None:
-        """Return the results of the parameters with this CID, if they were measured."""
+        """Return the validation results of the checkpoint with this CID, or None if it was not scored."""
         return next((point for point in self.points if point.checkpoint == checkpoint), None)
 
     def metrics_at(self, point: CurvePoint) -> dict[str, float]:
-        """Return a point's figures by name. A loss that is not finite is left out, since JSON cannot hold it."""
+        """Return one checkpoint's step, validation scores and number of samples as a dict for JSON.
+
+        A figure that is missing or not finite is left out.
+        """
         figures = {"step": point.step, "loss": point.loss, "accuracy": point.accuracy, "rmse": point.rmse}
         figures |= {"low": point.low, "high": point.high}
         return {name: value for name, value in figures.items() if value is not None} | {"samples": self.samples}
@@ -138,9 +147,10 @@ def _loss(point: CurvePoint) -> float:
 
 
 def scored_samples(spec: EngineSpec, *, writes_text: bool) -> int:
-    """Return the most validation samples on which each checkpoint of a run is scored.
+    """Return the most validation samples on which each checkpoint of a job is scored, so that scoring stays cheap.
 
     All checkpoints get the same samples, so a few suffice to rank them. The export is assessed on all held-out rows.
+    `writes_text` says whether the model generates text, for which fewer samples suffice.
     """
     affordable = CURVE_SHARE * spec.steps * spec.global_batch / (_SCORING_COST * (1 + MAX_INTERVALS))
     fewest = MIN_SCORED_TEXTS if writes_text else MIN_SCORED_LABELS
@@ -148,7 +158,11 @@ def scored_samples(spec: EngineSpec, *, writes_text: bool) -> int:
 
 
 def checkpoint_spacing(spec: TrainingSpec, validation_samples: int, *, stops_early: bool) -> int:
-    """Return the steps from one checkpoint to the next. Short runs get few, unless they may stop early."""
+    """Return the number of training steps from one checkpoint to the next.
+
+    A run has up to MAX_INTERVALS checkpoints. A short one has fewer, so that scoring does not outweigh training, unless
+    it `stops_early` once validation no longer improves.
+    """
     intervals = MAX_INTERVALS
     if validation_samples and not stops_early:
         measured = min(validation_samples, MAX_SAMPLES)
@@ -158,7 +172,10 @@ def checkpoint_spacing(spec: TrainingSpec, validation_samples: int, *, stops_ear
 
 
 def steps_to_drop(kept: Collection[int], protected: Collection[int], capacity: int) -> list[int]:
-    """Return the checkpoints to delete so that `capacity` remain, evenly spread. The `protected` and the last stay."""
+    """Choose which saved checkpoints to delete so that only `capacity` remain, evenly spread, and return their steps.
+
+    `kept` has the steps of all saved checkpoints. The `protected` ones and the latest are never chosen.
+    """
     remaining = sorted(kept)
     while len(remaining) > capacity:
         neighbors = zip([0, *remaining], remaining, remaining[1:], strict=False)

@@ -1,4 +1,4 @@
-"""Divide the rows of a test set into classes, groups and subgroups."""
+"""Divide the rows of a test set into classes, groups and subgroups, so that a model can be scored on each."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -15,11 +15,11 @@ from hydra_node.protocol.campaigns.wanted_groups import Condition
 MAX_GROUPS = 300
 
 Group = tuple[Condition, ...]
-"""The conditions that a row meets, in the terms of a campaign's `--want`."""
+"""The conditions that define a group of rows, such as `dialect=north`, in the terms of a campaign's `--want`."""
 
 
 class SliceRows(NamedTuple):
-    """The indices of the `rows` that meet some conditions."""
+    """One slice of a test set, such as a class or a group: the `conditions` that define it, and its `rows`."""
 
     kind: SliceKind
     conditions: Group
@@ -27,11 +27,12 @@ class SliceRows(NamedTuple):
 
     @property
     def name(self) -> str:
+        """The slice's conditions for display, such as "sex=Female, income=high", or "all rows"."""
         return ", ".join(map(str, self.conditions)) or "all rows"
 
 
 def by_name(column: str, cells: Sequence[str]) -> list[Group]:
-    """Return the group of each row, if every name is a group of its own."""
+    """Return the group `column=value` of each row, given each row's value as text. Empty values form one group."""
     subject = column[: values.MAX_NAME]
     groups = {}
     for name in set(cells):
@@ -40,7 +41,10 @@ def by_name(column: str, cells: Sequence[str]) -> list[Group]:
 
 
 def by_column(column: Column, cells: Sequence[Any]) -> list[Group]:
-    """Return the group of each number or text. Raises InvalidDataError for too many different texts."""
+    """Return the group of each row, given its value in a `column` that the user groups results by.
+
+    Raises InvalidDataError if the column has more than MAX_GROUPS different values, unless it names speakers.
+    """
     names = list(map(values.to_name, cells))
     if len(set(names)) > MAX_GROUPS and not speaker_columns([column.name]):
         raise InvalidDataError(
@@ -54,7 +58,9 @@ def by_column(column: Column, cells: Sequence[Any]) -> list[Group]:
 def split_into_slices(
     rows: Sequence[int], classes: Sequence[Group], groupings: Sequence[Sequence[Group]]
 ) -> list[SliceRows]:
-    """Return all rows, and then each class, group and subgroup that has any.
+    """Return the slices on which a model is scored: all rows first, then each group, each class and each pair of those.
+
+    Slices without rows are left out.
 
     Args:
         rows: The indices of the rows to divide.

@@ -24,7 +24,7 @@ MAX_GROUP_COLUMNS = 8
 
 @dataclass(frozen=True)
 class Holdout:
-    """A test set.
+    """Where a user's private test set is, how to read it, and by which columns to break its results down.
 
     Attributes:
         source: An absolute path or a CID.
@@ -41,7 +41,9 @@ class Holdout:
 
 @contextmanager
 def open_holdout(ipfs: IpfsClient, holdout: Holdout, trained: Sequence[Column], report: Report) -> Iterator[Table]:
-    """Scan a test set for a job that has `trained` on these columns. Of a source with splits, "test" is the default.
+    """Open a test set as a table, for as long as the context lasts.
+
+    Of a source with several splits, the one named "test" is read by default.
 
     Raises:
         InvalidDataError: The source is unreadable or too large.
@@ -61,7 +63,9 @@ def open_holdout(ipfs: IpfsClient, holdout: Holdout, trained: Sequence[Column], 
 
 @dataclass(frozen=True)
 class HoldoutRows:
-    """A test set as one job reads it. The rows themselves stay on disk. Create it with `read`.
+    """The rows of a test set, converted to the columns of one job's training data. Create it with `read`.
+
+    Iterating yields the rows, which stay on disk in between.
 
     Attributes:
         table: The scanned source.
@@ -69,7 +73,7 @@ class HoldoutRows:
         columns: The same columns by their names in `table`, with any further categories after the known ones.
         places: Where each row is in the source.
         classes: Each row's class. Empty unless the task is to predict one.
-        keys: How many rows have each input.
+        keys: How many rows have each input, by a hash of that input.
         new_values: For each column, how many rows have a category that the training data lacks.
     """
 
@@ -83,7 +87,13 @@ class HoldoutRows:
 
     @classmethod
     def read(cls, table: Table, trained: Sequence[Column], only_rows: Collection[int] = ()) -> Self:
-        """Check every row, or those with the indices `only_rows`. An InvalidDataError names the row and the column."""
+        """Check the rows of a test set against the columns that a model was `trained` on, and index them.
+
+        If `only_rows` is given, only the rows with those indices are used.
+
+        Raises:
+            InvalidDataError: A row does not fit, or the test set has no labeled row of a known class.
+        """
         columns = table.columns_like(trained)
         labels = [each for each in columns.values() if each.role == "label" and each.kind == "category"]
         inputs = _inputs(list(columns.values()))
@@ -142,7 +152,10 @@ class HoldoutRows:
         return sum(self.keys[key] for key in shared)
 
     def warnings(self, overlap: int) -> list[str]:
-        """Say what the model cannot know of, and that it has seen `overlap` rows."""
+        """Return warnings about this test set: rows that were trained on, and values that the training data lacks.
+
+        `overlap` is the number of test rows that are also in the training data, from `count_in`.
+        """
         found = []
         if overlap:
             share = f"{overlap:,} of the {len(self.places):,} test rows"

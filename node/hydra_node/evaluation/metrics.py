@@ -10,7 +10,10 @@ from hydra_node.system.terminal import format_number
 
 
 class Metric(StrEnum):
-    """The figure by which a task is judged. Each one is a sum over the rows, divided by another such sum."""
+    """The metric by which a model is scored, such as accuracy or character error.
+
+    Each is computed from a sum over the rows, divided by another such sum; see `Prediction`.
+    """
 
     ACCURACY = "accuracy"
     """The share of the rows whose class is predicted correctly."""
@@ -27,7 +30,7 @@ class Metric(StrEnum):
 
     @property
     def sign(self) -> int:
-        """1 if a higher value is better, and otherwise -1."""
+        """1 if a higher value of the metric is better, as for accuracy, and -1 if a lower one is, as for errors."""
         return 1 if self is Metric.ACCURACY else -1
 
     @property
@@ -45,7 +48,7 @@ class Metric(StrEnum):
 
 
 class Prediction(NamedTuple):
-    """What a model has made of one row.
+    """A model's answer for one row of data, and that row's contribution to the model's score.
 
     Attributes:
         total: The row's part of the metric's numerator: 1 for a correct class, the squared error of a number, the bits
@@ -53,7 +56,7 @@ class Prediction(NamedTuple):
         size: The row's part of the denominator: 1, the bytes of a text, or the characters of a transcript. A row of
             size 0 could not be scored, for example because it is empty.
         answer: The model's class, number or text. A language model writes a text for only a few rows.
-        truth: The answer that the row itself has.
+        truth: The correct answer.
         prompt: What a language model has read before it wrote its `answer`.
     """
 
@@ -68,7 +71,7 @@ UNSCORED = Prediction(0, 0)
 
 
 def predict_label(answer: str | float, truth: str | float) -> Prediction:
-    """Return the prediction for a row whose label is `truth`. A class is given by its name, and a number as a float."""
+    """Score a model's `answer` against the `truth`: a class name as right or wrong, a number by squared error."""
     total = answer == truth if isinstance(answer, str) else (answer - float(truth)) ** 2
     return Prediction(float(total), 1, str(answer), str(truth))
 
@@ -80,7 +83,10 @@ def gives_one_answer(predictions: Sequence[Prediction]) -> bool:
 
 
 class Estimate(msgspec.Struct, frozen=True):
-    """A metric's `value` on some `rows`, and its 95% interval. Too few or identical errors allow no interval."""
+    """A model's score with its uncertainty: the metric's `value`, its 95% interval, and the number of `rows` behind it.
+
+    `low` and `high` are None if the rows are too few or too alike to give an interval.
+    """
 
     value: float
     low: float | None
@@ -100,7 +106,7 @@ class Estimate(msgspec.Struct, frozen=True):
 
 
 class Verdict(StrEnum):
-    """What a paired test says of a model, beside another model on the same rows."""
+    """Whether a paired test finds a model better or worse than another on the same rows, or cannot tell them apart."""
 
     BETTER = auto()
     WORSE = auto()

@@ -1,4 +1,4 @@
-"""The outcome on a test set in words and tables, for the terminal and for the model card."""
+"""Format a model's results on a test set as text and tables, for the terminal and for the model card."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -13,7 +13,7 @@ _NAMED_CHANGES = 5
 
 
 class Section(NamedTuple):
-    """The `slices` of one kind that are shown to people, and how many more there are."""
+    """One table in the report on a test set: the classes, groups or subgroups shown, and how many are `omitted`."""
 
     kind: SliceKind
     slices: list[Slice]
@@ -21,7 +21,10 @@ class Section(NamedTuple):
 
 
 def sections(outcome: Outcome) -> list[Section]:
-    """Return the slices by kind, the weakest first. Of too many, the small and then the strong ones are omitted."""
+    """Divide a model's test results into tables of classes, groups and subgroups, each with its weakest slices first.
+
+    If a table would be too long, the slices with few rows are omitted first, and then those with the best scores.
+    """
     found = []
     for kind, limit in _LISTED.items():
         slices = [each for each in outcome.slices if each.kind is kind]
@@ -33,7 +36,7 @@ def sections(outcome: Outcome) -> list[Section]:
 
 
 def headline(outcome: Outcome) -> str:
-    """Return the overall score and any warnings."""
+    """Return the first lines of a report on a test set: the model's overall score, and any warnings."""
     overall = f"{outcome.model} on {outcome.test}: {outcome.metric} {outcome.overall.score.format(outcome.metric)}"
     if outcome.overall.words:
         overall = f"{outcome.model} on {outcome.test}: {describe_speech(outcome.overall.score, outcome.overall.words)}"
@@ -43,7 +46,7 @@ def headline(outcome: Outcome) -> str:
 
 
 def format_for_terminal(outcome: Outcome) -> str:
-    """Return the whole outcome as plain text."""
+    """Format a model's results on a test set as plain text: the overall score, tables by group, and findings."""
     tables = [_cells(outcome, section) for section in sections(outcome)]
     widths = [max(map(len, column)) for column in zip(*(row for table in tables for row in table), strict=True)]
     aligned = ["\n".join(_align(row, widths) for row in table) for table in tables]
@@ -51,7 +54,7 @@ def format_for_terminal(outcome: Outcome) -> str:
 
 
 def format_for_card(outcome: Outcome | None) -> str:
-    """Return a section of a model card in Markdown, which is empty if the model was not evaluated."""
+    """Format a model's results on a test set as a Markdown section of its model card, or return "" without results."""
     if outcome is None:
         return ""
     lines = ["", "## Results by group", "Measured on a test set that is not part of the job, with 95% intervals.", ""]

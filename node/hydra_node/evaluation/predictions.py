@@ -31,7 +31,10 @@ _OPENING_TOKENS = 16  # of a plain text, which serve as the prompt of an example
 _GENERATED_TOKENS = 40
 
 KnownRecipe = NetworkRecipe | TransformersRecipe
-"""The recipe of a model that Hydra can run on rows. Only a sponsor's own code can run the sponsor's own module."""
+"""The description of a model that Hydra can run on rows by itself: a built-in network or a transformers model.
+
+A sponsor's own module can be run only by the sponsor's own code.
+"""
 
 
 def metric_of(recipe: KnownRecipe) -> Metric:
@@ -46,11 +49,11 @@ def metric_of(recipe: KnownRecipe) -> Metric:
 def predict(
     folder: Path, recipe: KnownRecipe, rows: Iterable[Row], *, classes: Sequence[str] = (), generations: int = 0
 ) -> list[Prediction]:
-    """Return the prediction of an exported model, trained or free, for each row.
+    """Run an exported model, trained or baseline, on rows of data, and return its scored answer for each.
 
     Args:
         folder: The export.
-        recipe: The recipe of the export's job.
+        recipe: The description of the export's task and columns.
         rows: Rows with the recipe's columns.
         classes: The names of the label's classes, if the rows also have classes that the recipe lacks.
         generations: The number of first rows for which a language model also writes a text.
@@ -73,7 +76,10 @@ def predict(
 def predict_with_network(
     module: nn.Module, recipe: NetworkRecipe, rows: Iterable[Row], label: Column | None = None
 ) -> Iterator[Prediction]:
-    """Yield the predictions of a built-in network in eval mode. `label` names the classes, if the recipe does not."""
+    """Run one of Hydra's built-in networks, which must be in eval mode, and yield its scored answer for each row.
+
+    `label` is the column to predict, if the rows have other classes than the recipe's own label column.
+    """
     label = label or with_role(recipe.columns, "label")[0]
     remaining = iter(rows)
     while batch := list(islice(remaining, _BATCH_ROWS)):

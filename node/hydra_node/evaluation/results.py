@@ -1,4 +1,4 @@
-"""What is known about a job and its model, as plain data that records and pages can hold without importing SciPy."""
+"""The results of evaluating a job's model, as plain data that records and pages can hold without importing SciPy."""
 
 from enum import StrEnum, auto
 
@@ -7,7 +7,10 @@ import msgspec
 from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction
 
 MIN_ROWS = 10
-"""A smaller slice is listed, but never called the worst: one of many tiny ones would always be, by chance."""
+"""The fewest test rows that a class or group needs in order to be named as a model's worst.
+
+Smaller ones are still listed. Among many tiny groups, one would always be the worst by chance.
+"""
 
 
 class Baseline(msgspec.Struct, frozen=True, kw_only=True):
@@ -37,7 +40,9 @@ class Baseline(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Validation(msgspec.Struct, frozen=True, kw_only=True):
-    """What the plan of a job has prepared for judging its model. It stays on the sponsor's machine.
+    """The held-out rows and the baseline against which a job's model will be judged, prepared when the job is planned.
+
+    It stays on the sponsor's machine.
 
     Attributes:
         samples: The number of the job's validation samples. A long text gives several.
@@ -78,7 +83,10 @@ class Example(msgspec.Struct, frozen=True):
 
 
 class SliceKind(StrEnum):
-    """What the rows of a slice share. A subgroup is a class within a group, or the intersection of groups."""
+    """Which rows of a test set a score covers: all of them, one class, one group, or a subgroup.
+
+    A subgroup is a class within a group, or the intersection of two groups.
+    """
 
     ALL = auto()
     CLASS = auto()
@@ -87,7 +95,7 @@ class SliceKind(StrEnum):
 
 
 class WordScore(msgspec.Struct, frozen=True):
-    """A speech model's word `error` on some clips, and the number of them on which it `loops`: it repeats itself."""
+    """A speech model's word `error` rate on some clips, and the number of `loops`: clips on which it repeats itself."""
 
     error: Estimate
     loops: int
@@ -110,7 +118,7 @@ class Slice(msgspec.Struct, frozen=True):
 
 
 class Assessment(msgspec.Struct, frozen=True, kw_only=True):
-    """How a trained model compares with what is free, on the rows that its job has held out.
+    """How a trained model compares with the baseline, on the rows that its job has held out.
 
     Attributes:
         metric: What the scores measure.
@@ -118,7 +126,7 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
         change: The comparison with the `baseline` or, if the task has no baseline, with the untrained model.
         baseline: The best baseline, if the task has one.
         has_failed: Whether the trained model gives one answer for everything.
-        prefers_baseline: Whether the free or the untrained model is the safer choice of the two.
+        prefers_baseline: Whether the baseline or the untrained model is the safer choice of the two.
         exports_baseline: Whether the export holds that model. It does not if the sponsor has named a model.
         speakers: For speech, the number of held-out speakers.
         voices: For speech, the results on all held-out clips, followed by those of each speaker, the weakest first.
@@ -147,7 +155,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         job: The job's number, or None for a local run or a folder.
         model: The model's name, such as "job 2" or the name of its folder.
-        is_baseline: Whether the model is a job's free or untrained model, instead of its trained one.
+        is_baseline: Whether the model is a job's baseline or untrained model, instead of its trained one.
         reference: The name of the model with which this one was compared on the same rows, or "".
         test: The name of the test set, without its folder.
         metric: "accuracy", "root mean squared error", "bits per byte" or "character error".

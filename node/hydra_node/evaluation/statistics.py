@@ -1,4 +1,4 @@
-"""Intervals for scores, and paired tests of whether two models differ by more than chance."""
+"""Confidence intervals for scores, overall and by group, and paired tests of whether two models really differ."""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -101,9 +101,10 @@ def design_effect(copies: Mapping[Any, int]) -> float:
 
 
 def control_false_discoveries(metric: Metric, changes: Sequence[Change]) -> list[Change]:
-    """Return comparisons on several groups of rows, with p-values and verdicts that allow for their number.
+    """Correct the p-values and verdicts of two models' comparisons on several groups of rows for multiple testing.
 
-    Among forty groups, two equally good models would differ in two at the 5% level (Benjamini and Hochberg 1995).
+    Among forty groups, two equally good models would differ in two at the 5% level. The correction is that of Benjamini
+    and Hochberg (1995).
     """
     p_values = np.atleast_1d(stats.false_discovery_control([each.p_value for each in changes])).tolist()
     return [
@@ -120,7 +121,15 @@ def score_slices(
     *,
     variance_factor: float = 1.0,
 ) -> list[Slice]:
-    """Return the score of each part, of which the first has all rows, with its change from any `reference`."""
+    """Return a model's score on each slice of a test set, such as a class or a speaker, with its interval.
+
+    Args:
+        metric: The metric that the predictions were made for.
+        parts: The slices, of which the first has all rows.
+        predictions: The model's prediction for each row.
+        reference: Another model's predictions for the same rows, with which each slice is then compared.
+        variance_factor: See `estimate`.
+    """
 
     def within(part: SliceRows, scored: Sequence[Prediction]) -> list[Prediction]:
         return [scored[row] for row in part.rows]

@@ -30,14 +30,14 @@ _MIN_LOOP_CHARACTERS = 16
 
 
 class Errors(NamedTuple):
-    """The number of substituted, missing and inserted words or characters, and the `length` of the true transcript."""
+    """The number of wrong, missing and inserted words or characters in a transcript, and the true one's `length`."""
 
     errors: int
     length: int
 
 
 def normalize(text: str) -> str:
-    """Return a text without case and punctuation, with one encoding for each letter and one space between words."""
+    """Normalize a transcript for counting errors: no case or punctuation, one encoding per letter, single spaces."""
     # Folding would give the Turkish İ a second dot.
     folded = unicodedata.normalize("NFKC", text.translate(_APOSTROPHES)).replace("İ", "i").casefold()
     letters = unicodedata.normalize("NFD", folded).translate(_LOOKALIKES)
@@ -55,7 +55,10 @@ def normalize(text: str) -> str:
 
 
 def count_word_errors(reference: str, hypothesis: str) -> Errors:
-    """Compare a model's transcript, the `hypothesis`, with the true one. Without spaces, each letter is a word."""
+    """Count the wrong, missing and inserted words in a model's transcript, the `hypothesis`, given the true one.
+
+    In a script that has no spaces between words, each letter counts as a word.
+    """
     said, written = (
         "".join(f" {each}" if _is_unspaced(each) else each for each in normalize(text))
         for text in (reference, hypothesis)
@@ -65,7 +68,10 @@ def count_word_errors(reference: str, hypothesis: str) -> Errors:
 
 
 def count_character_errors(reference: str, hypothesis: str) -> Errors:
-    """Compare two transcripts by their characters. A space counts as one, except in a script that needs no spaces."""
+    """Count the wrong, missing and inserted characters in a model's transcript, the `hypothesis`, given the true one.
+
+    A space counts as a character, except in a script that needs no spaces.
+    """
     said, written = (
         re.sub(r" (?=(.))", lambda space: "" if _is_unspaced(space[1]) else " ", normalize(text))
         for text in (reference, hypothesis)

@@ -54,7 +54,7 @@ def describe_point(curve: ValidationCurve, point: CurvePoint) -> str:
 
 
 def validation_event(curve: ValidationCurve, point: CurvePoint, job: int | None) -> Validated:
-    """Return the event for one point of a curve."""
+    """Return the progress event with one checkpoint's validation score, and whether it is the best so far."""
     text = f"step {point.step:,}: {describe_point(curve, point)}"
     if curve.baseline:
         text += f" (baseline {curve.baseline.metric.format_value(curve.baseline.held_out.value)})"
@@ -66,7 +66,10 @@ def validation_event(curve: ValidationCurve, point: CurvePoint, job: int | None)
 
 
 def describe_results(curve: ValidationCurve, checkpoint: str, assessment: Assessment | None) -> list[str]:
-    """Return the lines that say how good a checkpoint is, and why it was chosen. Empty if nothing was measured."""
+    """Return the lines that tell the user how good the chosen `checkpoint` (a CID) is, and why it was chosen.
+
+    The list is empty if nothing was measured.
+    """
     point = curve.point_of(checkpoint)
     if assessment:
         lines = describe_assessment(assessment)
@@ -92,7 +95,7 @@ def describe_results(curve: ValidationCurve, checkpoint: str, assessment: Assess
 
 
 def describe_assessment(assessment: Assessment) -> list[str]:
-    """Return the conclusion of an assessment as one sentence, followed by its scores and its warnings."""
+    """Return the lines that compare a trained model with its baseline: a conclusion, the scores and any warnings."""
     metric = assessment.metric
     baseline = assessment.baseline
     change = assessment.change
@@ -138,7 +141,7 @@ def _describe_voices(voices: list[Slice], origin: str) -> list[str]:
 
 
 def describe_conclusion(assessment: Assessment) -> str:
-    """Return one sentence on how the trained model compares with what is free, and on which of them is exported."""
+    """Return one sentence on how the trained model compares with the baseline, and on which of them is exported."""
     baseline = assessment.baseline
     change = assessment.change
     remedy = "check the labels, or add rows of the rare answers"
@@ -172,7 +175,7 @@ def describe_examples(assessment: Assessment | None) -> list[str]:
 
 
 def markdown_table(curve: ValidationCurve, checkpoint: str) -> str:
-    """Return a table with a row for each point of a curve. The row of `checkpoint` is marked."""
+    """Format a validation curve as a Markdown table with one row for each checkpoint, marking the CID `checkpoint`."""
     rows = ["| step | results |", "| --: | --- |"]
     for point in curve.points:
         step = f"**{point.step:,} (this model)**" if point.checkpoint == checkpoint else f"{point.step:,}"

@@ -1,5 +1,14 @@
-"""What Hydra needs of the operating system, with fallbacks for each platform. May import only `errors`.
+"""What Hydra needs of the operating system, with fallbacks for each platform, and a few general building blocks.
 
-Read `processes` before you start a process, `supervisor` if it runs in the background, and `sandbox` before you parse
-untrusted data. `filesystem`, `file_names` and `terminal` hide the differences between Linux, Windows and macOS.
+- Processes: `processes` starts them safely, `supervisor` manages those that run in the background, and `sandbox`
+  confines those that handle untrusted data. `windows` stands in for sessions and signals there. `autostart` runs a
+  command at login, `threads` has a thread pool, and `ray_cluster` connects to Ray.
+- Resources: `memory`, `allocator`, `priority` and `power`.
+- Files and text: `filesystem`, `file_names` and `terminal` hide the differences between Linux, Windows and macOS, and
+  `logs` configures logging.
+- Declarations: `options` declares a user's options, and `schema` validates documents from other parties.
+- The installation: `extras` explains missing optional dependencies, and `release` compares versions.
+- `routes` reaches a hosted network's host through a proxy or in the local network.
+
+The package may import only `errors`. The modules are mostly independent, so start with the one that you need.
 """

@@ -1,8 +1,8 @@
-"""glibc malloc tuning.
+"""Tune glibc's malloc and Python's garbage collector, to save time at startup and in every training step.
 
 Every training step allocates the same large buffers. By default glibc returns each one to the kernel when it is freed,
-so the next step faults in and zeroes new pages, which takes about 20% of the step time. The price of retaining
-them is that a process stays at its peak size.
+so the next step faults in and zeroes new pages, which takes about 20% of the step time. The price of retaining them is
+that a process stays at its peak size.
 """
 
 import contextlib
@@ -32,7 +32,7 @@ def retain_freed_memory() -> None:
 
 
 def release_freed_memory() -> None:
-    """Return unused memory to the kernel, after a model has been discarded."""
+    """Collect garbage and return malloc's unused memory to the operating system. Call it after discarding a model."""
     gc.collect()
     if sys.platform == "linux" and hasattr(ctypes.CDLL(None), "malloc_trim"):
         ctypes.CDLL(None).malloc_trim(0)
@@ -40,9 +40,10 @@ def release_freed_memory() -> None:
 
 @contextlib.contextmanager
 def infrequent_garbage_collection() -> Iterator[None]:
-    """Look for reference cycles less often while work creates many lasting objects, as imports and traces do.
+    """Run Python's garbage collector less often inside the block, to speed up imports, traces and compilation.
 
-    At the usual rate, Python scans all of torch and transformers again and again, for a sixth of the time.
+    Such work creates many lasting objects. At the usual rate, Python scans all of torch and transformers again and
+    again, for a sixth of the time.
     """
     usual = gc.get_threshold()
     gc.set_threshold(_RARE_COLLECTION_OBJECTS)
@@ -55,9 +56,9 @@ def infrequent_garbage_collection() -> Iterator[None]:
 
 @contextlib.contextmanager
 def without_garbage_collection() -> Iterator[None]:
-    """Never scan the objects that exist by the end of the context, not even at exit. Only for a program's start.
+    """Disable the garbage collector inside the block, and exempt all objects that exist by its end from collection.
 
-    That mostly imports modules, whose objects live until the process ends anyway.
+    Use it only around a program's first imports, whose objects live until the process ends anyway.
     """
     gc.disable()
     try:

@@ -1,4 +1,7 @@
-"""Run a command at login or at boot. This needs no administrator, and the system's settings list the entry."""
+"""Have the operating system run a command at login or at boot.
+
+This needs no administrator, and the system's settings list the entry.
+"""
 
 import contextlib
 import os
@@ -21,17 +24,22 @@ from hydra_node.system.filesystem import remove, write_private
 class LoginEntry(Protocol):
     """The operating system's entry for a command that runs at login. `str` tells the user where it is."""
 
-    def exists(self) -> bool: ...
+    def exists(self) -> bool:
+        """Return whether the entry is installed, so that its command will start by itself."""
 
     def install(self, command: Sequence[str]) -> None:
-        """Create or replace the entry."""
+        """Have the system start `command` by itself from now on, replacing any earlier command of this entry."""
 
     def remove(self) -> None:
-        """Delete the entry, if it exists."""
+        """Delete the entry, if it exists, so that the system no longer starts its command."""
 
 
 def login_entry(name: str) -> LoginEntry:
-    """Return this system's entry of that name, which need not exist."""
+    """Return the handle with which a command is registered under `name` to run when the user logs in.
+
+    The entry is a registry value on Windows, a launch agent on macOS, and an autostart file on Linux. This function
+    does not create it.
+    """
     if sys.platform == "win32":
         return _RunValue(name)
     if sys.platform == "darwin":
@@ -40,7 +48,7 @@ def login_entry(name: str) -> LoginEntry:
 
 
 def boot_entry(name: str) -> LoginEntry:
-    """Return the entry that starts a command earliest: at boot where systemd runs, and otherwise at login."""
+    """Return the handle with which a command is registered to run at boot, or at login on a system without systemd."""
     if has_systemd():
         return _UserService(platformdirs.user_config_path() / "systemd" / "user" / f"{name}.service", systemd_unit)
     return login_entry(name)
@@ -66,12 +74,15 @@ def has_desktop() -> bool:
 
 
 def launch_agent(name: str, command: Sequence[str]) -> bytes:
-    """Return a property list for macOS; see launchd.plist(5)."""
+    """Return the content of a macOS launch agent that runs `command` at login; see launchd.plist(5)."""
     return plistlib.dumps({"Label": name, "ProgramArguments": list(command), "RunAtLoad": True})
 
 
 def desktop_entry(name: str, command: Sequence[str]) -> bytes:
-    """Return a file for Linux desktops; see "The Exec key" in freedesktop.org's Desktop Entry Specification."""
+    """Return the content of a `.desktop` file with which a Linux desktop runs `command` at login.
+
+    See "The Exec key" in freedesktop.org's Desktop Entry Specification for the quoting.
+    """
     words = [re.sub(r'["`$\\]', r"\\\g<0>", word) for word in command]
     line = " ".join(f'"{word}"' for word in words)
     # The quoted line is escaped once more, as a value of the file.
@@ -80,7 +91,10 @@ def desktop_entry(name: str, command: Sequence[str]) -> bytes:
 
 
 def systemd_unit(name: str, command: Sequence[str]) -> bytes:
-    """Return a user's service, which starts again after a crash; see "Command lines" in systemd.service(5)."""
+    """Return the content of a systemd user service that runs `command`, and starts it again after a crash.
+
+    See "Command lines" in systemd.service(5) for the quoting.
+    """
     escapes = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n", "%": "%%", "$": "$$"})
     line = " ".join(f'"{word.translate(escapes)}"' for word in command)
     service = f"[Service]\nExecStart={line}\nRestart=on-failure\nRestartSec=10\n"

@@ -14,7 +14,10 @@ from hydra_node.errors import HydraError
 
 
 class Extra(StrEnum):
-    """An extra in pyproject.toml. Where several provide a missing library, the first is suggested."""
+    """A group of optional dependencies in pyproject.toml, as in `pip install ".[sponsor]"`.
+
+    Where several provide a missing library, the first is suggested.
+    """
 
     AUDIO = auto()
     SPONSOR = auto()
@@ -39,16 +42,16 @@ MODULES = {
     Extra.VALIDATOR: (*_MODELS, "anyascii", "av", "sklearn", "threadpoolctl"),
     Extra.GPU: ("pyopencl",),
 }
-"""The top-level modules that each extra adds."""
+"""The top-level Python modules that each group of optional dependencies installs."""
 
 
 def installed(extra: Extra | str) -> bool:
-    """Return whether all libraries of an extra are installed, without importing any."""
+    """Return whether all libraries of a group of optional dependencies are installed, without importing any."""
     return not _missing(Extra(extra))
 
 
 def require(*extras: Extra | str) -> None:
-    """Check that extras are installed, without importing their libraries.
+    """Check that groups of optional dependencies (pip extras) are installed, without importing their libraries.
 
     Raises:
         HydraError: One is not. The remedy is a single command that installs all that are missing.
@@ -60,7 +63,7 @@ def require(*extras: Extra | str) -> None:
 
 @contextmanager
 def explain_missing_imports() -> Iterator[None]:
-    """Turn the failed import of an extra's library into a HydraError that says how to install it."""
+    """Turn a failed import of an optional dependency inside the block into a HydraError that says how to install it."""
     try:
         yield
     except ModuleNotFoundError as error:

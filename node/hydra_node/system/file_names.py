@@ -18,17 +18,21 @@ _ORIGINALS = {_PRIVATE_USE + code: code for code in range(128)}
 
 
 def is_portable(name: str) -> bool:
-    """Return whether every system accepts `name` for a file or folder."""
+    """Return whether `name` is a valid file or folder name on Windows too, and not only on Linux and macOS."""
     return _OFFENDING.search(name) is None
 
 
 def escape(name: str) -> str:
-    """Return the name under which this system can store one part of a path. `.` and `..` keep their meaning."""
+    """Return the name under which this system can store a file or folder that is called `name`, such as in an archive.
+
+    On Windows, characters that are not allowed become private Unicode characters, which `unescape` turns back. On other
+    systems the name is unchanged. `.` and `..` keep their meaning.
+    """
     if sys.platform != "win32" or name in (".", ".."):
         return name
     return _OFFENDING.sub(lambda found: chr(_PRIVATE_USE + ord(found[0])), name)
 
 
 def unescape(name: str) -> str:
-    """Return the original name of a file, given the name that `escape` made of it."""
+    """Return the original name of a file whose name `escape` has made acceptable to Windows."""
     return name.translate(_ORIGINALS) if sys.platform == "win32" else name

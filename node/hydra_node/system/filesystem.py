@@ -20,7 +20,7 @@ from typing import BinaryIO, TypeVar
 from hydra_node.errors import HydraError
 
 BUSY_SECONDS = 5.0
-"""How long to wait for another process to close a file."""
+"""How long a file operation on Windows is retried while another process has the file open."""
 _RETRY_SECONDS = 0.01
 
 T = TypeVar("T")
@@ -34,6 +34,7 @@ def replace(source: Path, target: Path) -> None:
 
 def remove(path: Path) -> None:
     """Delete a file or a tree of any depth, if it exists. Links are not followed. Raises OSError."""
+    # The tree is listed without recursion, because an archive or a sandbox can nest folders beyond Python's limit.
     found = [path]
     for each in found:
         with suppress(FileNotFoundError):
@@ -45,7 +46,7 @@ def remove(path: Path) -> None:
 
 
 def discard(path: Path) -> bool:
-    """Like `remove`, for what only takes up space: a failure is logged and not raised. Return whether it is gone."""
+    """Delete a file or a tree that is no longer needed, and return whether it is gone. A failure is only logged."""
     try:
         remove(path)
     except OSError as error:
@@ -60,14 +61,17 @@ def open_shared(path: Path) -> BinaryIO:
 
 
 def read_shared(path: Path) -> bytes:
-    """Return the contents of a file; see `open_shared`."""
+    """Return the contents of a file that another thread or process may be replacing or deleting. Raises OSError."""
     with open_shared(path) as file:
         return file.read()
 
 
 @contextmanager
 def scratch_folder(prefix: str, parent: Path | str | None = None) -> Iterator[Path]:
-    """Yield a private temporary folder. Its cleanup neither fails finished work nor hides the error of failed work."""
+    """Yield a new temporary folder that only this user can read, and delete it with its contents on exit.
+
+    A failure to delete it is only logged, so it neither fails finished work nor hides the error of failed work.
+    """
     folder = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
     try:
         yield folder
@@ -95,7 +99,10 @@ def _is_folder(path: Path) -> bool:
 
 
 def private_directory(path: Path) -> Path:
-    """Create `path` with mode 0700; an existing directory keeps its mode. Raises `HydraError`."""
+    """Create a directory that only this user can open (mode 0700), if it is missing, and return its path.
+
+    An existing directory keeps its mode. Raises HydraError if the directory cannot be created.
+    """
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
@@ -106,14 +113,21 @@ def private_directory(path: Path) -> Path:
 
 
 def write_private(path: Path, data: bytes) -> None:
-    """Atomically replace `path` with `data`, using mode 0600."""
+    """Write a file that only this user can read (mode 0600), atomically and durably, replacing any existing file.
+
+    After a crash or a power failure, the file has either its old content or all of `data`.
+    """
     with _temporary_file(path, data) as temporary:
         replace(temporary, path)
     sync_directory(path.parent)
 
 
 def create_private(path: Path, data: bytes) -> None:
-    """Like `write_private`, but raise `FileExistsError` if the file exists. One concurrent creator succeeds."""
+    """Create a file that only this user can read, atomically and durably, but never replace an existing file.
+
+    Raises:
+        FileExistsError: The file exists. Of several processes that create it at once, exactly one succeeds.
+    """
     with _temporary_file(path, data) as temporary:
         link_exclusively(temporary, path)
     sync_directory(path.parent)
@@ -123,6 +137,7 @@ def create_private(path: Path, data: bytes) -> None:
 
 @contextmanager
 def _temporary_file(path: Path, data: bytes) -> Iterator[Path]:
+    # The file is created beside its target, because a rename is atomic only within one file system.
     handle, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.", suffix=".new")
     temporary = Path(name)
     try:
@@ -146,7 +161,10 @@ def _flush_drive(descriptor: int) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Flush a directory's entries to disk, unless the platform (Windows) or file system (such as SMB) cannot."""
+    """Flush a directory's entries to disk, so that a new or renamed file survives a power failure.
+
+    It does nothing where the platform (Windows) or the file system (such as SMB) cannot do that.
+    """
     if sys.platform == "win32":
         return
     descriptor = os.open(path, os.O_RDONLY)
@@ -160,7 +178,10 @@ def sync_directory(path: Path) -> None:
 
 
 def link_exclusively(source: Path, target: Path) -> None:
-    """Make `source` available as `target`, or raise FileExistsError. Atomic if the file system has hard links."""
+    """Give the file `source` the name `target`, or raise FileExistsError if that name is taken.
+
+    It makes a hard link, which is atomic. On a file system without hard links, it renames the file instead.
+    """
     try:
         os.link(source, target)
     except FileExistsError:
@@ -172,7 +193,10 @@ def link_exclusively(source: Path, target: Path) -> None:
 
 
 def folder_on_disk() -> str | None:
-    """Return the `dir` for large temporary files, or None for Python's own choice. Linux often keeps /tmp in memory."""
+    """Return the folder for large temporary files, or None if Python's default is suitable.
+
+    Linux often keeps /tmp in memory, so there the result is /var/tmp, unless TMPDIR is set.
+    """
     folder = "/var/tmp"  # noqa: S108  # `tempfile` creates files there that nobody else can open
     if sys.platform != "linux" or "TMPDIR" in os.environ or not os.access(folder, os.W_OK):
         return None

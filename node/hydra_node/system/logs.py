@@ -14,7 +14,7 @@ from typing import TextIO
 Value = int | str | None
 _CONTEXT: ContextVar[Mapping[str, Value | Callable[[], Value]]] = ContextVar("context", default=MappingProxyType({}))
 MAX_REFUSALS_PER_HOUR = 10
-"""How many different refusals of one kind are named."""
+"""The most warnings in an hour about one kind of refused input, and the most tracebacks of one kind."""
 _MAX_REFUSAL_TEXT = 500
 
 
@@ -24,7 +24,7 @@ def bind_context(**fields: Value | Callable[[], Value]) -> None:
 
 
 def log_refusal(log: logging.Logger, template: str, *arguments: object) -> None:
-    """Warn that another party's input was refused, in such a way that a flood of input is no flood of warnings.
+    """Log a warning that another party's input was refused, at a limited rate, so that nobody can flood the log.
 
     The same text is a warning once an hour. Senders can vary the text at will, so only `MAX_REFUSALS_PER_HOUR` texts of
     one `template` are warnings. All others are logged at the debug level.
@@ -59,9 +59,10 @@ def _traceback_counter(logger: str, kind: str, hour: int) -> Iterator[int]:
 
 
 def configure(level: str, stream: TextIO) -> None:
-    """Log to `stream` at `level`, such as "info", and above, unless logging is already configured.
+    """Send Hydra's log to `stream`, from `level` (such as "info") up, unless logging is already configured.
 
-    At most `MAX_REFUSALS_PER_HOUR` tracebacks of one type of exception are written for each logger in an hour.
+    A terminal gets text, and any other stream JSON Lines. At most `MAX_REFUSALS_PER_HOUR` tracebacks of one type of
+    exception are written for each logger in an hour.
     """
     if logging.getLogger().handlers:
         return

@@ -1,6 +1,12 @@
-"""How much of a machine's nominal memory a job can count on. Sponsors plan with the shares that validators enforce."""
+"""How much of a machine's advertised memory a job can count on.
+
+Sponsors plan their jobs with the same fractions that validators enforce.
+"""
 
 USABLE_SHARE = 0.85
-"""The fraction of a nominal size that a machine must report. Firmware, graphics and the kernel keep part of "8 GB"."""
+"""The fraction of its advertised size, such as 8 GB, that a machine's memory or disk must really offer.
+
+Firmware, graphics and the kernel keep the rest.
+"""
 MEMORY_SHARE = 2 / 3
-"""The fraction of a machine's reported memory that computations may use."""
+"""The fraction of the memory that a machine reports which a job's computations may use."""

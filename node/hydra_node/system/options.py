@@ -39,11 +39,11 @@ _ANSWERS = {"yes": True, "true": True, "no": False, "false": False}
 
 @dataclass(frozen=True)
 class Flag:
-    """Annotates a field whose flag differs from the usual one.
+    """An annotation that changes how a field of an `Options` class appears on the command line and in job files.
 
     Attributes:
-        name: The flag, if it is not the field's name: "--trainer" for `trainers`, or "--on/--off" for a switch.
-            A short form may follow a space.
+        name: The flag, if it is not the field's name: "--trainer" for `trainers`, or "--on/--off" for a switch. A short
+            form may follow a space.
         common: Whether most people need it, so that `--help` lists it first.
         repeatable: Whether it takes several values although the field's type is not a `Sequence`.
         in_file: Whether a job file, which may come from somebody else, can set it.
@@ -62,10 +62,11 @@ NO_FLAG = Flag(offered=False)
 
 
 class Options:
-    """The base of a frozen dataclass whose fields are checked however it was made, also by `dataclasses.replace`.
+    """The base class of frozen dataclasses whose fields are a user's options, in Python, as flags and in job files.
 
-    Equal values get one form: a list becomes a tuple, a NumPy scalar a Python number, and an amount its text.
-    A wrong value raises `InvalidOptionError`.
+    Every field is checked against its annotation however the object was made, also by `dataclasses.replace`, and a
+    wrong value raises `InvalidOptionError`. Equal values get one form: a list becomes a tuple, a NumPy scalar a Python
+    number, and an amount of tokens its text.
     """
 
     def __post_init__(self) -> None:
@@ -81,23 +82,37 @@ class Options:
         """Raise a HydraError if the options break a rule that their annotations cannot express."""
 
     def changed_flags(self, *names: str) -> list[str]:
-        """Return the flags of the fields that differ from their defaults, among `names` or else among all."""
+        """Return the command-line flags of the options that the user has set to other values than their defaults.
+
+        Only the fields in `names` are considered, or all fields if none is named.
+        """
         options = options_of(type(self))
         return [options[name].flag for name in names or options if getattr(self, name) != options[name].default]
 
     def reject_changed(self, reason: str, *names: str) -> None:
-        """Raise InvalidOptionError for any of the `changed_flags`, which cannot be used with the `reason`."""
+        """Raise InvalidOptionError if the user has set an option that does not apply.
+
+        Args:
+            reason: What the options conflict with. The message reads "--flag cannot be used with {reason}".
+            names: The fields that must have their defaults. All fields if none is named.
+        """
         for flag in self.changed_flags(*names):
             raise InvalidOptionError(f"{flag} cannot be used with {reason}", remedy=f"remove {flag}")
 
 
 @dataclass(frozen=True)
 class Option:
-    """One field of an `Options` class, with its annotation taken apart.
+    """The description of one field of an `Options` class, from which its flag, its help and its checks follow.
 
     Attributes:
+        owner: The `Options` class.
+        field: The dataclass field.
         kind: The type of one value. A class of your own needs a method `parse(text)` that raises ValueError with what
             it expected. A type in quotes, which would be slow to import, is not checked.
+        is_optional: Whether the value may be None.
+        is_sequence: Whether the field holds several values.
+        bounds: The limits on a number, by the names "gt", "ge", "lt" and "le".
+        style: The field's `Flag` annotation, or the default one.
     """
 
     owner: type
@@ -114,11 +129,12 @@ class Option:
 
     @property
     def declarations(self) -> list[str]:
-        """The flag and any short form, as Typer takes them."""
+        """The option's command-line flag and any short form, such as ["--yes", "-y"], as Typer takes them."""
         return self.style.name.split() or ["--" + self.name.replace("_", "-")]
 
     @property
     def flag(self) -> str:
+        """The option's main command-line flag, such as "--max-length"."""
         return self.declarations[0].partition("/")[0]
 
     @property
@@ -129,41 +145,45 @@ class Option:
 
     @property
     def help(self) -> str:
-        """The first paragraph of the field's docstring, on one line."""
+        """The option's help text: the first paragraph of the field's docstring, on one line."""
         declaring = next(each for each in self.owner.__mro__ if self.name in inspect.get_annotations(each))
         docstring = _field_docstrings(declaring.__module__)[declaring.__name__, self.name]
         return " ".join(docstring.split("\n\n")[0].split())
 
     @property
     def takes_several(self) -> bool:
-        """Whether its flag may be repeated, and its key may be a list."""
+        """Whether the option takes several values.
+
+        If so, its flag may be repeated, and its key in a job file may be a list.
+        """
         return self.is_sequence or self.style.repeatable
 
     @property
     def is_section(self) -> bool:
+        """Whether the field holds another `Options` object, whose own fields become flags in its place."""
         return inspect.isclass(self.kind) and issubclass(self.kind, Options)
 
     @property
     def is_amount(self) -> bool:
-        """Whether the value is a number of tokens, which only a network's currency can parse."""
+        """Whether the option is an amount of tokens, which stays text until a network's currency parses it."""
         return bool(self.kind == str | int)
 
     @property
     def choices(self) -> dict[str, Any]:
-        """The values of an enum or a `Literal`, by their text."""
+        """The allowed values of an option whose type is an enum or a `Literal`, by their text. Otherwise empty."""
         if inspect.isclass(self.kind) and issubclass(self.kind, Enum):
             return {each.value: each for each in self.kind}
         return {each: each for each in get_args(self.kind) if get_origin(self.kind) is Literal}
 
     @property
     def allowed(self) -> str:
-        """The choices or the bounds in words, such as "at least 4". Empty if there are none."""
+        """The values that the option accepts in words, such as "at least 4" or "one of a, b". Empty if any will do."""
         if self.choices:
             return f"one of {', '.join(self.choices)}"
         return " and ".join(f"{_BOUNDS[relation]} {bound:,.12g}" for relation, bound in self.bounds.items())
 
     def parse(self, text: str) -> Any:
-        """Return the value of a flag or a setting that is given as text. Raises InvalidOptionError."""
+        """Convert the text of a flag or a setting to the option's type, and check it. Raises InvalidOptionError."""
         if not text and (self.kind is Path or isinstance(self.kind, ForwardRef)):
             raise self._invalid(text, "a name")  # or a script's unset variable would stand for the current folder
         value: object = text
@@ -177,7 +197,11 @@ class Option:
         return self._check_one(value)
 
     def check(self, value: Any) -> Any:
-        """Return a Python argument in the form in which the field stores it. Raises InvalidOptionError."""
+        """Check a Python value for this option, and return it in the form that the field stores.
+
+        Raises:
+            InvalidOptionError: The value has the wrong type, or is out of bounds.
+        """
         if value is None and self.is_optional:
             return None
         if not self.is_sequence:
@@ -222,12 +246,12 @@ class Option:
 
 
 def options_of(owner: type) -> Mapping[str, Option]:
-    """Return the fields of an `Options` class by name."""
+    """Return the description of each field of an `Options` class, by the field's name."""
     return {field.name: _read_annotation(owner, field) for field in dataclasses.fields(owner)}
 
 
 def flatten_options(owner: type) -> Iterator[Option]:
-    """Yield the fields of an `Options` class, with each section replaced by its own fields."""
+    """Yield the description of each field of an `Options` class, with nested `Options` replaced by their own fields."""
     for option in options_of(owner).values():
         if option.is_section:
             yield from flatten_options(option.kind)
@@ -236,12 +260,15 @@ def flatten_options(owner: type) -> Iterator[Option]:
 
 
 def python_names(owner: type) -> dict[str, str]:
-    """Return the field behind each flag of an `Options` class, for `HydraError.respell`."""
+    """Return the Python name of each flag of an `Options` class, such as {"--max-length": "max_length"}."""
     return {option.flag: option.name for option in (*options_of(owner).values(), *flatten_options(owner))}
 
 
 def require_type(name: str, value: object, annotation: Any) -> None:
-    """Raise InvalidOptionError unless an argument fits its annotation. The items of a collection are not checked."""
+    """Raise InvalidOptionError unless `value` has the type in `annotation`. The message calls the argument `name`.
+
+    The items of a collection are not checked.
+    """
     kinds = [get_origin(each) or each for each in _alternatives(annotation)]
     accepted = _ACCEPTED_TYPES.get(annotation) or tuple(_ACCEPTED_TYPES.get(kind, kind) for kind in kinds)
     is_stray_bool = isinstance(value, bool) and bool not in kinds  # Python counts True as the integer 1

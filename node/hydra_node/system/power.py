@@ -10,7 +10,7 @@ _STORES_ENERGY = ("Battery", "UPS")
 
 
 def is_on_battery() -> bool:
-    """Return whether the computer itself draws on a battery. If the system cannot tell, it does not."""
+    """Return whether this computer currently runs on battery power. The result is False if the system cannot tell."""
     if sys.platform == "linux":
         # psutil would report any battery here, even that of a desktop's wireless mouse.
         return is_discharging(_LINUX_SUPPLIES)
@@ -19,9 +19,9 @@ def is_on_battery() -> bool:
 
 
 def is_discharging(folder: Path) -> bool:
-    """Return whether Linux's power supplies in `folder` are those of a computer on battery.
+    """Return whether a Linux computer runs on battery, given the `folder` /sys/class/power_supply.
 
-    The kernel describes their attributes in Documentation/ABI/testing/sysfs-class-power.
+    The kernel describes the files in Documentation/ABI/testing/sysfs-class-power.
     """
     supplies = [each for each in folder.glob("*") if _attribute(each, "scope") != "Device"]
     batteries = [each for each in supplies if _attribute(each, "type") in _STORES_ENERGY]

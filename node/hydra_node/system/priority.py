@@ -1,4 +1,4 @@
-"""Let other programs use the processor and the disk first."""
+"""Lower the priority of a background process, so that the owner's programs get the processor and the disk first."""
 
 import contextlib
 import ctypes

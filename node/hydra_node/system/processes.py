@@ -25,9 +25,15 @@ else:
     KILL = signal.SIGKILL
 """The signal that kills a process unconditionally. On Windows every signal does."""
 CHECKOUT = Path(__file__).resolve().parents[3]
-"""The repository's root, if Hydra runs from one. Its tools are looked up here, never from the current directory."""
+"""The root of the repository, if Hydra runs from a checkout.
+
+The repository's tools are looked up here, and never in the current directory.
+"""
 WAKE_SECONDS = 0.25
-"""The longest that the main thread may wait for a lock or queue at once. Windows delivers Ctrl-C only in between."""
+"""The longest that the main thread should block on a lock or a queue at once.
+
+Windows delivers Ctrl-C only between such waits.
+"""
 _OPEN_FILES = 10_240  # the most that every macOS grants
 _PR_SET_PDEATHSIG = 1
 _WATCH_SECONDS = 0.5
@@ -43,7 +49,10 @@ def python_command(*arguments: str) -> list[str]:
 
 
 def disable_imports_from_cwd() -> None:
-    """Apply the same rule to processes whose command line a library builds, such as `multiprocessing`'s helpers."""
+    """Set environment variables that keep all descendant processes from running code in the current directory.
+
+    This covers the processes whose command line a library builds, such as the helpers of `multiprocessing`.
+    """
     os.environ["PYTHONSAFEPATH"] = "1"
     # Windows would otherwise prefer a program in the current directory to one on PATH.
     os.environ["NODEFAULTCURRENTDIRECTORYINEXEPATH"] = "1"
@@ -63,13 +72,15 @@ def allow_many_open_files() -> None:
 def spawn(
     command: Sequence[str], environment: Mapping[str, str] | None = None, *, outlives: bool = False, **streams: Any
 ) -> subprocess.Popen[bytes]:
-    """Start a process that Ctrl-C in the terminal does not reach. For a `python_command`, the PID is the interpreter's.
+    """Start a child process that Ctrl-C in the terminal does not reach, and return it without waiting.
+
+    For a `python_command`, the PID is that of the interpreter itself, even in a virtual environment on Windows.
 
     Args:
         command: The program and its arguments.
         environment: The child's whole environment. The default is this process's environment.
-        outlives: Whether it leaves this process's session. If not, Windows kills it when this process ends. On other
-            systems, the child has to call `end_with_parent` for that.
+        outlives: Whether the child leaves this process's session, to keep running after it. If not, Windows kills the
+            child when this process ends. On other systems, the child has to call `end_with_parent` for that.
         streams: `stdin`, `stdout` and `stderr`, as for `subprocess.Popen`.
     """
     if sys.platform == "win32":
@@ -81,7 +92,10 @@ def spawn(
 
 
 def end_with_parent(parent: int, number: int = KILL) -> None:
-    """Have this process receive a signal when the process `parent`, which started it with `spawn`, ends in any way."""
+    """Arrange for this process to receive the signal `number` as soon as its parent, with the PID `parent`, ends.
+
+    It works however the parent ends, even if it is killed. The parent must have started this process with `spawn`.
+    """
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, number)
         if os.getppid() != parent:  # it ended before that call
@@ -106,7 +120,7 @@ def on_stop_request(handler: Callable[[int, FrameType | None], object]) -> None:
 
 
 def tied_to_parent(command: Sequence[str]) -> list[str]:
-    """Return a command line that runs `command`, which Linux terminates when the thread that started it ends.
+    """Wrap a command line, so that Linux terminates the command when the thread that started it ends.
 
     Only the child itself can ask for that. In `preexec_fn`, it could deadlock on a lock that another thread held at the
     fork. So a new interpreter runs this file, asks, and becomes the command.

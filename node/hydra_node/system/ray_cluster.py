@@ -14,12 +14,15 @@ from hydra_node.errors import HydraError
 
 @dataclass(frozen=True, slots=True)
 class RayConnection:
-    """This process's connection to Ray. It `is_borrowed` if it existed before `connect`, as it may in a notebook."""
+    """This process's connection to a Ray cluster.
+
+    `is_borrowed` is true if the connection existed before `connect` was called, as it may in a notebook.
+    """
 
     is_borrowed: bool
 
     def close(self) -> None:
-        """Disconnect, unless the connection is borrowed. Blocking. The end of the process also disconnects."""
+        """Disconnect from the Ray cluster, unless the user's own code had made the connection. Blocking."""
         import ray
 
         if not self.is_borrowed:

@@ -1,6 +1,6 @@
-"""This program's release, and how to tell a user that a peer, a network or a link is of another one.
+"""The version of this installation of Hydra, and whether it works with that of a peer, a network or a link.
 
-Releases work together if their first two numbers agree, as those of 0.5.0 and 0.5.3 do.
+Releases work together if they are of the same *series*: their first two numbers agree, as those of 0.5.0 and 0.5.3 do.
 """
 
 import re
@@ -23,7 +23,7 @@ def current() -> str:
 
 
 def series_of(release: str) -> tuple[int, int] | None:
-    """Return the first two numbers of an untrusted version, or None if it has none."""
+    """Return the first two numbers of an untrusted version, such as (0, 5) for "0.5.3", or None if it is malformed."""
     found = _SERIES.match(release)
     return (int(found[1]), int(found[2])) if found else None
 
@@ -34,13 +34,13 @@ def is_compatible(release: str) -> bool:
 
 
 def is_older(release: str) -> bool:
-    """Return whether `release` is a version of an earlier series than this program's."""
+    """Return whether the version `release` has a lower major and minor number than this installation of Hydra."""
     theirs, ours = series_of(release), series_of(current())
     return theirs is not None and ours is not None and theirs < ours
 
 
 def mismatch_error(subject: str, release: str, *, owner: str = "its operator") -> OtherReleaseError:
-    """Return the error that names both releases and says who must upgrade.
+    """Return the error for something that needs another release of Hydra. It names both, and says who must upgrade.
 
     Args:
         subject: What is of another release, such as "this network" or "peer 12D3KooW...".

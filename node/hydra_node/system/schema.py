@@ -26,11 +26,15 @@ _PRINTABLE = (
     r"\U0001bca0-\U0001bca3\U0001d173-\U0001d17a\U000e0000-\U000e00ff\U000e01f0-\U0010ffff]*\Z"
 )
 Printable = Annotated[str, Meta(pattern=_PRINTABLE)]
-"""One line of text that can neither control a terminal nor reorder what surrounds it."""
+"""A string of one line without control characters, so that it can neither steer a terminal nor reorder other text."""
 
 
 class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An immutable record that is valid however it was made: decoded, constructed or changed with `replace`."""
+    """The base class of immutable, validated records, such as those that other parties send as JSON.
+
+    The annotations and `_validate` are enforced however a document is made: decoded, constructed or changed with
+    `replace`.
+    """
 
     def __post_init__(self) -> None:
         # msgspec's constructors check nothing. Converting also turns 16 into 16.0, so equal documents hash equally.
@@ -54,7 +58,10 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @classmethod
     def from_decoded(cls, document: object) -> Self:
-        """Convert untrusted data that another decoder has read, in which every value must have its exact type."""
+        """Validate untrusted dicts and lists, such as decoded DAG-CBOR, as a document.
+
+        Every value must have its exact type.
+        """
         with _naming_the_field(cls):
             return msgspec.convert(document, cls, builtin_types=(bytes,))
 
@@ -65,11 +72,11 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             return _convert_leniently(fields, cls)
 
     def replace(self, **changes: object) -> Self:
-        """Return a copy with some fields changed."""
+        """Return a copy of the document with some fields changed. The copy is validated like any other document."""
         return structs.replace(self, **changes)
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the fields as they are encoded, with sections as dicts."""
+        """Return the document as plain dicts, lists and scalars, under the field names that its encoding uses."""
         fields: dict[str, Any] = msgspec.to_builtins(self, builtin_types=(bytes,))
         return fields
 
@@ -78,15 +85,16 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return msgspec.json.encode(self)
 
     def canonical_bytes(self) -> bytes:
-        """Return the encoding that is hashed: ASCII JSON with sorted keys and no whitespace."""
+        """Return the document's canonical encoding, for hashing: ASCII JSON with sorted keys and no whitespace."""
         # Not msgspec's encoder, which spells floats differently (1e-8 for 1e-08) and so would change every hash.
         return json.dumps(self.to_dict(), sort_keys=True, separators=(",", ":")).encode()
 
 
 def count_json_values(data: bytes) -> int:
-    """Return an upper bound on the values inside JSON, without parsing it. Commas and brackets in strings count too.
+    """Return an upper bound on the number of values in JSON text, so that a costly document can be refused unparsed.
 
-    No other thread runs while a parser builds values, and each takes many times its size in memory.
+    Commas and brackets inside strings count too. No other thread runs while a parser builds values, and each value
+    takes many times its size in memory.
     """
     return sum(data.count(separator) for separator in (b",", b"[", b"{"))
 

@@ -1,14 +1,14 @@
-"""Start a process with a log, wait for its events, find it again later, and stop it with its descendants.
+"""Start a background process with a log file, wait for its events, find it again later, and stop it.
 
     child = supervisor.start("the peer", command, folder / "peer.log")
     child.wait_for_event("serving", seconds=30)
-    Record(child.identity, details).save(folder / "peer.json")
+    PidFile(child.identity, details).save(folder / "peer.json")
 
     supervisor.stop(folder / "peer.json")  # in any later command
 
 Each process leads a session of its own. So Ctrl-C in the terminal does not reach it, and its descendants can be found
-even after it has died. Its output goes to a file and not to a pipe, which would break when the starter exits.
-Windows has no sessions. There, the descendants end with the process; see `windows`.
+even after it has died. Its output goes to a file and not to a pipe, which would break when the starter exits. Windows
+has no sessions. There, the descendants end with the process; see `windows`.
 """
 
 import contextlib
@@ -46,11 +46,14 @@ _JUST_EXITED = (ProcessLookupError, PermissionError, psutil.NoSuchProcess, psuti
 
 
 class ProcessFailedError(HydraError):
-    """A process exited or ran out of time before it did what was awaited."""
+    """A background process exited, or ran out of time, before it was ready or had reported the awaited event."""
 
 
 class ProcessIdentity(msgspec.Struct, frozen=True):
-    """Names one process. The system reuses PIDs, so a PID alone could name a stranger by the time of a signal."""
+    """Identifies one process by its PID and its start time.
+
+    The system reuses PIDs, so a PID alone could name an unrelated process by the time that a signal is sent.
+    """
 
     pid: int
     started: str
@@ -71,7 +74,10 @@ class ProcessIdentity(msgspec.Struct, frozen=True):
                 os.killpg(self.pid, number)
 
     def request_stop(self) -> None:
-        """Ask the process to clean up and exit. One that has not called `on_stop_request` ends at once."""
+        """Ask the process to clean up and exit, without waiting for it.
+
+        A process that has not installed a handler with `on_stop_request` ends at once.
+        """
         if sys.platform == "win32" and self.running and windows.request_stop(self.pid):
             return
         self.send_signal(signal.SIGTERM)
@@ -99,22 +105,31 @@ class ProcessIdentity(msgspec.Struct, frozen=True):
 
 
 class PidFile(msgspec.Struct, Generic[T], frozen=True):
-    """The file by which later commands find a process. `details` say what it serves. Only its owner can read it."""
+    """The content of the file by which later commands find a background process.
+
+    Attributes:
+        process: The process.
+        details: What its users need to know, such as the address on which it serves.
+    """
 
     process: ProcessIdentity
     details: T
 
     def save(self, path: Path) -> None:
+        """Write this record to `path` atomically, in a file that only its owner can read."""
         filesystem.write_private(path, msgspec.json.encode(self))
 
 
 def own_identity() -> ProcessIdentity:
-    """Return this process's identity, for a process that the system starts and which so must record itself."""
+    """Return the PID and start time of this process, so that it can write its own PID file."""
     return ProcessIdentity(os.getpid(), _started_at(os.getpid()) or "")
 
 
 def find(path: Path, details: type[T]) -> PidFile[T] | None:
-    """Return the record in `path` if its process is still running. Raises HydraError if the file is unreadable."""
+    """Read the PID file at `path`, and return its content if the process is still running, or else None.
+
+    `details` is the type of the file's details. Raises HydraError if the file exists but cannot be read.
+    """
     try:
         record = msgspec.json.decode(filesystem.read_shared(path), type=PidFile[object])
         found = PidFile(record.process, msgspec.convert(record.details, details))
@@ -127,7 +142,10 @@ def find(path: Path, details: type[T]) -> PidFile[T] | None:
 
 
 def stop(path: Path) -> bool:
-    """Stop the process recorded in `path`, delete the file, and return whether it ran. Raises HydraError."""
+    """Stop the background process in the PID file at `path`, delete the file, and return whether it was running.
+
+    Raises HydraError if the file cannot be read, or if the process survives.
+    """
     record = find(path, object)
     if record is not None:
         record.process.stop()
@@ -157,7 +175,10 @@ class _Lines:
 
 @dataclass(slots=True)
 class Child:
-    """A process that this one has started. Errors call it by its `name`."""
+    """A background process that `start` has started, with access to its log and its events.
+
+    Error messages call the process by its `name`.
+    """
 
     name: str
     process: subprocess.Popen[bytes]
@@ -166,7 +187,7 @@ class Child:
     _output: _Lines
 
     def new_events(self) -> list[Event]:
-        """Return the events that the process has printed since the last call."""
+        """Return the events (JSON objects, one per line) that the process has printed since the last call."""
         events: list[Event] = []
         for line in self._output.take():
             if line.startswith("{"):
@@ -175,7 +196,10 @@ class Child:
         return events
 
     def wait_for_event(self, kind: str, seconds: float) -> Event:
-        """Return the next event of this kind. Fails like `wait_until_ready`."""
+        """Wait up to `seconds` for the process to print an event of this `kind`, and return that event.
+
+        If the process exits first or the time runs out, it is stopped and ProcessFailedError is raised.
+        """
 
         def reported() -> Event | None:
             return next((event for event in self.new_events() if event.get("event") == kind), None)
@@ -207,7 +231,10 @@ class Child:
         return result
 
     def failure(self, awaited: str) -> ProcessFailedError:
-        """Return an error that says how the process exited before `awaited`, and quotes the end of its log."""
+        """Return the error for a process that has exited too early, with its exit status and the end of its log.
+
+        `awaited` completes the message "... exited with status N before", as in "it was ready".
+        """
         what = f"{self.name} exited with status {self.process.returncode} before {awaited}"
         return ProcessFailedError(what, remedy=self._see_log())
 
@@ -232,7 +259,7 @@ def start(
     output: Path | None = None,
     outlives: bool = True,
 ) -> Child:
-    """Start a process, and return without waiting for it.
+    """Start a background process whose output is appended to a log file, and return without waiting for it.
 
     Args:
         name: What errors call the process.
@@ -241,8 +268,8 @@ def start(
         environment: The child's whole environment. The default is this process's environment.
         secret: What the child reads from standard input, such as a password.
         output: A separate file for its standard output, which holds the events.
-        outlives: If false, it ends even if this process is killed: on Linux with the calling thread, and on Windows
-            with the process. macOS has no such means.
+        outlives: Whether it keeps running after this process. If false, it ends even if this process is killed: on
+            Linux with the calling thread, and on Windows with the process. macOS has no such means.
     """
     if sys.platform == "linux" and not outlives:
         command = tied_to_parent(command)
@@ -289,6 +316,7 @@ def _started_at(pid: int) -> str | None:
             stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
         except OSError:
             return None
+        # The program's name comes first, in parentheses, and may itself contain spaces and parentheses.
         fields = stat.rpartition(")")[2].split()
         return None if fields[0] == "Z" else fields[19]  # state; start time in ticks since the machine booted
     with contextlib.suppress(psutil.Error):

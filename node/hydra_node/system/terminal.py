@@ -29,7 +29,7 @@ class _WindowsPipe(io.FileIO):
 
 
 def prepare_streams() -> None:
-    """Make sure that printing cannot fail on a character, or for lack of a console."""
+    """Configure standard output and error so that printing cannot fail on a character, or for lack of a console."""
     if sys.platform == "win32" and sys.stdout is sys.__stdout__ and sys.stdout and not sys.stdout.isatty():
         pipe = _WindowsPipe(sys.stdout.fileno(), "w", closefd=False)
         sys.stdout = io.TextIOWrapper(io.BufferedWriter(pipe), encoding="utf-8", line_buffering=True)
@@ -54,9 +54,9 @@ def can_prompt() -> bool:
 
 
 def arguments() -> list[str]:
-    """Return the program's arguments. On Windows, whose shells leave that to the program, `~/` is expanded.
+    """Return the command-line arguments of this program, with a leading `~/` expanded on Windows, whose shells do not.
 
-    Typer would also expand wildcards and variables there, even in a quoted title.
+    Left to itself, Typer would also expand wildcards and variables there, even in a quoted title.
     """
     if sys.platform != "win32":
         return sys.argv[1:]
@@ -64,9 +64,10 @@ def arguments() -> list[str]:
 
 
 def quote(argument: str | Path) -> str:
-    """Return an argument as the user would type it. On Windows, only double quotes suit both cmd and PowerShell.
+    """Quote one argument for a command that is shown to the user, as the shell of this system needs it.
 
-    There, a character that could run a command is spelled out, as in "<U+0024>": it may come from a stranger's data.
+    On Windows, only double quotes suit both cmd and PowerShell. A character that could still run a command there is
+    spelled out, as in "<U+0024>", because it may come from a stranger's data.
     """
     text = str(argument)
     if sys.platform != "win32":
@@ -78,20 +79,24 @@ def quote(argument: str | Path) -> str:
 
 
 def shell_command(command: Iterable[str | Path]) -> str:
-    """Return a command line to show to the user. Never pass it to a shell."""
+    """Join a command's arguments into one quoted line for the user to read and copy. Never pass it to a shell."""
     return " ".join(map(quote, command))
 
 
 def encoding_of(data: bytes) -> str:
-    """Return the codec for a file that the user made: UTF-8, unless a byte order mark says otherwise.
+    """Return the name of the codec for decoding a text file that the user made, given its first bytes.
 
-    Windows PowerShell's `>` writes UTF-16, and some editors put a mark before UTF-8. Both codecs remove the mark.
+    It is UTF-8, unless a byte order mark says UTF-16. Windows PowerShell's `>` writes UTF-16, and some editors put a
+    mark before UTF-8. Both codecs remove the mark.
     """
     return "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
 
 
 def format_number(value: float, sign: str = "-") -> str:
-    """Return at least four digits of a measurement, without an exponent for prices. A `sign` of "+" is always shown."""
+    """Format a measurement for display with about four significant digits, such as "0.1235" or "12,346".
+
+    Large numbers, such as prices, get no exponent. With `sign="+"`, a positive number has a plus sign.
+    """
     return f"{value:{sign},.0f}" if 1000 <= abs(value) < 1e15 else f"{value:{sign}.4g}"
 
 

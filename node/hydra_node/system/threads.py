@@ -1,4 +1,4 @@
-"""A thread pool for a process that runs for months.
+"""A thread pool whose idle threads end, for a process that runs for months.
 
 The standard pool never ends a thread, so it keeps the size of the largest burst that it has ever seen. In Python 3.12
 it also loses count of its idle threads, and three calls at a time suffice to grow it to its limit. An idle node would

@@ -29,7 +29,10 @@ import win32process
 def spawn(
     command: Sequence[str], environment: Mapping[str, str], *, outlives: bool, **streams: Any
 ) -> subprocess.Popen[bytes]:
-    """Start a process whose descendants end with it; see `processes.spawn`."""
+    """Start a child process on Windows, in a job object that kills all of its descendants when it ends.
+
+    See `processes.spawn` for the arguments.
+    """
     environment = {**environment, "PYTHONIOENCODING": "utf-8"}  # as its log is read
     if command[0] == sys.executable and sys.prefix != sys.base_prefix:
         # A virtual environment's python.exe only launches the interpreter, so the caller would measure, pause and
@@ -98,7 +101,7 @@ def _new_job() -> Any:
 
 
 def accept_stop_requests() -> None:
-    """Raise SIGINT in this process whenever another one of the same user calls `request_stop`."""
+    """Let other processes of this user stop this one gracefully on Windows: their `request_stop` raises SIGINT here."""
     requested = win32event.CreateEvent(None, False, False, _stop_event(os.getpid()))
 
     def relay() -> None:
@@ -110,7 +113,10 @@ def accept_stop_requests() -> None:
 
 
 def request_stop(pid: int) -> bool:
-    """Ask a process to clean up and exit. Return False if it has not called `accept_stop_requests`."""
+    """Ask the Windows process `pid` to clean up and exit, and return whether the request could be delivered.
+
+    It cannot be delivered if the process has not called `accept_stop_requests`.
+    """
     try:
         requested = win32event.OpenEvent(win32event.EVENT_MODIFY_STATE, False, _stop_event(pid))
     except win32api.error:

@@ -1,4 +1,4 @@
-"""Feeds: how the columns of a dataset become the inputs of a graph.
+"""Convert the columns of a dataset to the input arrays of a model's graphs. A `Feed` describes one such column.
 
 A feed only copies, converts and pads values. Decoding, tokenizing and resizing depend on libraries, so the sponsor does
 them once before the job opens, and normalization is part of the graph.
@@ -28,16 +28,18 @@ _REMEDY = "create the job with: hydra-node job create --model MODEL --data DATA"
 
 
 class Feed(Document, frozen=True, kw_only=True):
-    """A dataset column of the kind array, tokens, category or number, which is the graph input `batch/<name>`.
+    """The description of one numeric dataset column that a model's graphs read, as their input `batch/<name>`.
+
+    The column must be of the kind array, tokens, category or number.
 
     Attributes:
-        name: Name of the column.
-        dtype: Type of the graph input. An integer column may feed a float32 input, but not the other way around.
-        shape: Shape of one sample's value or, in a sequence of variable length, of each element. Empty for a scalar.
-            A dataset stores a sequence flat.
+        name: The name of the column.
+        dtype: The type of the graph input. An integer column may feed a float32 input, but not the other way around.
+        shape: The shape of one sample's value or, in a sequence of variable length, of each element. It is empty for a
+            scalar. A dataset stores a sequence flat.
         minimum: The smallest valid value of an int32 feed.
         maximum: The largest valid value of an int32 feed.
-        padding: The value that fills a sequence up to the length of its bucket. None for a fixed shape.
+        padding: The value with which a sequence is padded to the length of its micro-batch. None for a fixed shape.
     """
 
     name: Name
@@ -49,7 +51,7 @@ class Feed(Document, frozen=True, kw_only=True):
 
     @property
     def is_sequence(self) -> bool:
-        """Whether the length of the value differs between samples."""
+        """Whether this column holds sequences whose length differs between samples, and so need padding."""
         return self.padding is not None
 
     def sample_shape(self, bucket: int) -> tuple[int, ...]:
@@ -67,16 +69,16 @@ class Feed(Document, frozen=True, kw_only=True):
 
 
 def collate(feeds: Sequence[Feed], max_length: int, columns: Sequence[Column], rows: Sequence[Row]) -> Samples:
-    """Check untrusted rows against the feeds and stack them.
+    """Check untrusted dataset rows against the inputs that a model expects, and stack them into one batch of arrays.
 
     Args:
-        feeds: What the graphs read.
+        feeds: The columns that the model's graphs read.
         max_length: The most elements that a sequence may have.
         columns: The dataset's columns.
         rows: At least one row.
 
     Returns:
-        One tensor for each feed. Sequences are padded to the longest among them.
+        One array for each feed. Sequences are padded to the longest among them.
 
     Raises:
         InvalidSamplesError: A column is missing, or a value has the wrong type, shape or range.
@@ -130,6 +132,7 @@ def _reshape(feed: Feed, value: NDArray[Any]) -> NDArray[Any]:
 def _check_values(feed: Feed, values: NDArray[Any]) -> None:
     if feed.dtype == "float32":
         largest = np.finfo(np.float32).max
+        # Every comparison with NaN is false, so this also catches NaN.
         if not -largest <= values.min() <= values.max() <= largest:
             raise InvalidSamplesError(f"column {feed.name!r}: a value is NaN or infinite in float32")
     elif not np.issubdtype(values.dtype, np.integer):

@@ -1,4 +1,8 @@
-"""Deterministic shuffling with random access."""
+"""The shuffled order in which a job trains on its samples, computed on demand and identical on every machine.
+
+A *position* counts samples from the start of training, across epochs. Trainers are assigned ranges of positions, and
+each looks up its own samples without shuffling the whole dataset.
+"""
 
 import hashlib
 
@@ -14,7 +18,7 @@ Words = npt.NDArray[np.uint64]
 
 
 class InvalidPositionError(HydraError):
-    """A sampler's size, seed or position is out of range."""
+    """A `Sampler` was given a dataset size, a seed or a range of positions that is out of range."""
 
 
 class Sampler:
@@ -40,7 +44,10 @@ class Sampler:
         self._mask = np.uint64((1 << int(self._half)) - 1)
 
     def indices(self, start: int, stop: int) -> Indices:
-        """Return the sample index at each position in [start, stop), across epochs. Raises InvalidPositionError."""
+        """Return the dataset indices of the samples at the positions [start, stop) of the training order.
+
+        The range may span epochs. Raises InvalidPositionError if it is negative or reversed.
+        """
         if not 0 <= start <= stop:
             raise InvalidPositionError(f"invalid sampler range [{start}, {stop})", expected="0 <= start <= stop")
         parts = []
@@ -51,7 +58,7 @@ class Sampler:
         return np.concatenate(parts).astype(np.int64)
 
     def permute(self, offsets: Indices) -> Indices:
-        """Return the sample indices at the given positions of the first epoch."""
+        """Return the dataset indices of the samples at arbitrary positions (`offsets`) within the first epoch."""
         return self._permute(0, offsets.astype(np.uint64)).astype(np.int64)
 
     def keys(self, start: int, stop: int) -> Words:
@@ -62,6 +69,8 @@ class Sampler:
     def _permute(self, epoch: int, offsets: Words) -> Words:
         keys = self._round_keys(epoch)
         values = self._encipher(offsets, keys)
+        # The cipher permutes a range of up to four times `size`. Enciphering a value again until it falls within `size`
+        # keeps the mapping a permutation, which taking a remainder would not.
         while (outside := values >= self.size).any():
             values[outside] = self._encipher(values[outside], keys)
         return values

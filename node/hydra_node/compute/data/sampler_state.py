@@ -1,4 +1,9 @@
-"""Replicated sampler state: every position is trained on exactly once, pending, or recorded as skipped."""
+"""Track which samples a job has trained on, although trainers can fail to deliver the samples assigned to them.
+
+A *position* is an index into the job's shuffled order of samples (see `sampler`), and a `Range` is the positions
+[start, stop). Every position is trained on exactly once, is still pending, or is recorded as skipped. All trainers and
+validators compute the same state from the committed steps.
+"""
 
 import itertools
 from bisect import bisect_right
@@ -16,11 +21,14 @@ MAX_LISTED = 512  # retries, and skips: every step copies and hashes them, and a
 
 
 class InvalidPlanError(HydraError):
-    """A step assigns sample ranges that overlap or are not pending."""
+    """A training step assigns ranges of samples that overlap, are too many, or are not waiting to be trained on."""
 
 
 class RetryRange(msgspec.Struct, frozen=True, array_like=True):
-    """Positions [start, stop) that `peer` failed to deliver. They are reassigned once."""
+    """The sample positions [start, stop) whose gradient `peer` failed to deliver, and which are assigned once more.
+
+    `peer` is empty if a step left these positions unassigned.
+    """
 
     start: int
     stop: int
@@ -28,7 +36,10 @@ class RetryRange(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Skip(msgspec.Struct, frozen=True, array_like=True):
-    """Positions [start, stop) that will never be trained on. Beyond MAX_LISTED, the first spans the oldest skips."""
+    """The sample positions [start, stop) that a job will never train on, and the `reason`.
+
+    If a job has more than MAX_LISTED skips, its first one is a summary that spans all of the oldest.
+    """
 
     start: int
     stop: int
@@ -36,9 +47,16 @@ class Skip(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SamplerState(msgspec.Struct, frozen=True):
-    """Immutable progress through the sampler. Positions from `cursor` on have not been assigned yet.
+    """A job's progress through its shuffled order of samples.
 
-    Earlier ones were trained on exactly once unless in `retries` or `skipped`; `credited` counts them per peer.
+    It is immutable, and part of the replicated training state.
+
+    Attributes:
+        cursor: The first position that has never been assigned. Each earlier position was trained on exactly once,
+            unless it is in `retries` or `skipped`.
+        retries: The positions that wait to be assigned again.
+        skipped: The positions that were given up.
+        credited: The number of samples that each peer has trained on, by peer ID.
     """
 
     cursor: int = 0
@@ -47,9 +65,10 @@ class SamplerState(msgspec.Struct, frozen=True):
     credited: dict[str, int] = {}
 
     def plan(self, batch_sizes: Mapping[str, int]) -> dict[str, Ranges]:
-        """Assign each peer a local batch of the given size: retries first, then new positions.
+        """Choose the sample positions that each peer computes in the next step, given how many samples each should get.
 
-        A retry goes to a different peer than the one that missed it, unless that peer is the only member.
+        Positions that an earlier step missed come first, then new ones. A missed position goes to another peer than the
+        one that missed it, unless that peer is the only member.
         """
         capacity = {peer: size for peer, size in batch_sizes.items() if size > 0}
         planned: dict[str, list[Range]] = {peer: [] for peer in batch_sizes}
@@ -67,15 +86,27 @@ class SamplerState(msgspec.Struct, frozen=True):
         return {peer: merge_ranges(ranges) for peer, ranges in planned.items()}
 
     def is_pending(self, ranges: Iterable[Range], lookahead: int) -> bool:
-        """Return whether all `ranges` await a retry or lie within `lookahead` positions from the cursor."""
+        """Return whether all sample positions in `ranges` may be assigned in the next step.
+
+        A position may be assigned if it awaits a retry, or is among the `lookahead` positions that begin at the cursor.
+        """
         queue = merge_ranges([*map(_bounds, self.retries), (self.cursor, self.cursor + lookahead)])
         requested = list(ranges)
         return all(start < stop for start, stop in requested) and not subtract_ranges(requested, queue)
 
     def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str], lookahead: int) -> Self:
-        """Return the state after a committed step that assigned `ranges` and aggregated `contributors`.
+        """Return the progress after one committed training step.
 
-        New positions that the step left unassigned become retries. `lookahead` is the global batch size.
+        The positions of a peer that did not deliver become retries, or are skipped if they were retries already. New
+        positions that the step passed over become retries too.
+
+        Args:
+            ranges: The positions that the step assigned to each peer.
+            contributors: The peers whose gradients the step included.
+            lookahead: The global batch size.
+
+        Raises:
+            InvalidPlanError: The ranges overlap, are not pending, or hold more than `lookahead` positions.
         """
         assigned = sorted(part for parts in ranges.values() for part in parts)
         self._check_plan(assigned, lookahead)
@@ -94,6 +125,7 @@ class SamplerState(msgspec.Struct, frozen=True):
             if peer in contributors:
                 credited[peer] = credited.get(peer, 0) + count_positions(parts)
                 continue
+            # A position is retried only once. Otherwise a sample that crashes every trainer would be assigned forever.
             missed_once = _outside(merge_ranges(parts), waiting)
             missed_twice = subtract_ranges(parts, new_positions)
             retries += [RetryRange(*part, peer) for part in missed_once]
@@ -122,7 +154,7 @@ class SamplerState(msgspec.Struct, frozen=True):
 
 
 def count_positions(ranges: Iterable[Range]) -> int:
-    """Return the number of positions in disjoint `ranges`."""
+    """Return the total number of positions in disjoint half-open `ranges`."""
     return sum(stop - start for start, stop in ranges)
 
 
@@ -140,7 +172,7 @@ def merge_ranges(ranges: Iterable[Range]) -> Ranges:
 
 
 def subtract_ranges(ranges: Iterable[Range], taken: Iterable[Range]) -> list[Range]:
-    """Return the positions of `ranges` that are not in `taken`."""
+    """Return the parts of the half-open `ranges` that none of the ranges in `taken` covers."""
     return _outside(merge_ranges(ranges), merge_ranges(taken))
 
 

@@ -1,4 +1,4 @@
-"""Collections of samples, in memory or read on demand."""
+"""Collections of training samples, either as arrays in memory or read on demand, and a job's validation split."""
 
 from __future__ import annotations
 
@@ -19,16 +19,19 @@ _SCAN_BATCH = 256
 
 
 class InvalidSamplesError(HydraError):
-    """The samples do not match the job's program."""
+    """Rows of a job's dataset do not have the columns, types, shapes or ranges that the job's model reads."""
 
 
 def split_order(seed: int, size: int) -> Sampler:
-    """Return the order of a job's `size` samples in which the held-out ones come first."""
+    """Return the permutation of a dataset's `size` samples that defines a job's validation split, given the job's seed.
+
+    The validation samples are those at the first positions of the permutation.
+    """
     return Sampler((seed + 1) % 2**63, size)
 
 
 class SampleSource(ABC):
-    """An indexable collection of samples."""
+    """A collection of training samples that can be read by index, such as a job's dataset or one of its splits."""
 
     @abstractmethod
     def __len__(self) -> int: ...
@@ -47,19 +50,24 @@ class SampleSource(ABC):
         return self.take(np.arange(len(self)))
 
     def draw(self, sampler: Sampler, ranges: Iterable[tuple[int, int]]) -> Samples:
-        """Return the samples at the given sampler positions, with their RNG keys."""
+        """Return the samples at some `ranges` of positions in a job's shuffled order, each with its key for dropout."""
         parts = [(sampler.indices(start, stop), sampler.keys(start, stop)) for start, stop in ranges]
         indices = np.concatenate([np.zeros(0, np.int64), *(part[0] for part in parts)])
         keys = np.concatenate([np.zeros(0, np.uint64), *(part[1] for part in parts)])
         return replace(self.take(indices), keys=keys)
 
     def draw_first(self, spec: EngineSpec, count: int) -> Samples:
-        """Return the first `count` samples that the job trains on."""
+        """Return the first `count` samples in the order in which the job with this `spec` trains on this source."""
         return self.draw(Sampler(spec.seed, len(self)), [(0, count)])
 
     def scan(self, spec: EngineSpec) -> Iterator[Samples]:
-        """Collate every sample of this dataset that a job trains on, so that an invalid one raises before it starts."""
+        """Yield batches that cover every sample a job will train on, so that an invalid sample raises before it starts.
+
+        A job that trains on only a small part of the dataset reads just that part. Any other reads all samples in
+        order.
+        """
         count = spec.steps * spec.global_batch
+        # Rows are stored in shards, so reading many at random takes longer than reading all of them in order.
         if count * _RANDOM_READ_COST >= len(self):
             return self.batches(_SCAN_BATCH)
         train, _ = self.split(spec)
@@ -72,7 +80,10 @@ class SampleSource(ABC):
         return LazySamples(min(count, len(self)), self.take)
 
     def split(self, spec: EngineSpec) -> tuple[SampleSource, SampleSource]:
-        """Return views of the (training, validation) split by the spec's seed."""
+        """Return the job's training samples and its validation samples, as views of this source.
+
+        The split follows from the spec's `seed` and `validation_split`.
+        """
         count = int(len(self) * spec.validation_split)
         if not count:
             return self, self.first(0)
@@ -84,13 +95,13 @@ class SampleSource(ABC):
 
 @dataclass(frozen=True, slots=True)
 class Samples(SampleSource):
-    """A collated batch of N samples.
+    """A batch of N samples in memory, stacked into one array for each input of the model.
 
     Attributes:
-        tensors: At least one float32 or int32 array of shape (N, ...), by the name of its feed. Those of variable
+        tensors: At least one float32 or int32 array of shape (N, ...), by the name of its column. Sequences of variable
             length are padded on the right.
-        keys: The RNG key of each sample, of shape (N,), after `draw`.
-        lengths: The length of each sample's longest sequence, of shape (N,). None if no feed has a variable length.
+        keys: The key of each sample's random numbers, of shape (N,). Only `draw` sets it.
+        lengths: The length of each sample's longest sequence, of shape (N,). None if no input has a variable length.
     """
 
     tensors: Mapping[str, npt.NDArray[Any]]
@@ -101,7 +112,10 @@ class Samples(SampleSource):
         return len(next(iter(self.tensors.values())))
 
     def lengths_or_zeros(self) -> Indices:
-        """Return `lengths` or, if no feed has a variable length, zeros of shape (N,)."""
+        """Return the sequence length of each sample, of shape (N,).
+
+        They are zeros if no input has a variable length.
+        """
         if self.lengths is None:
             return np.zeros(len(self), np.int64)
         return self.lengths
@@ -115,7 +129,10 @@ class Samples(SampleSource):
 
 @dataclass(frozen=True, slots=True)
 class LazySamples(SampleSource):
-    """`size` samples that `read` loads on demand, at least one at a time."""
+    """A source of `size` samples that stay on disk until the function `read` is called with some of their indices.
+
+    `read` always receives at least one index.
+    """
 
     size: int
     read: Callable[[Indices], Samples]

@@ -1,4 +1,9 @@
-"""What one trainer contributes to a step. It depends only on the replicated state and the trainer's samples."""
+"""What one trainer contributes to a step: its gradient, its loss, and a hash that proves that it did the computation.
+
+The gradient depends only on the replicated training state and on the trainer's samples, so a validator can recompute
+it. The *execution hash* covers intermediate values that are never sent (see `exact.execution_trace`) and names its
+signer. A trainer that signs a copy of another's gradient therefore signs a false hash.
+"""
 
 import math
 from collections.abc import Callable
@@ -14,17 +19,17 @@ from hydra_node.compute.optim.optimizers import canonicalize, norm
 
 
 def contribution(model: Model, samples: Samples, gradient: Callable[[Samples], Gradient] | None = None) -> Gradient:
-    """Return the gradient that a trainer contributes, before quantization.
+    """Compute the gradient that a trainer contributes to a step for its samples, before quantization.
 
     Args:
         model: Holds the parameters before the step.
-        samples: The local batch.
+        samples: The trainer's samples for this step.
         gradient: Computes the gradient at the model's parameters. Defaults to `model.gradient`.
 
     Returns:
-        A float32 vector of shape (model.size,), the mean loss, and the sum of all execution traces. The vector is
-        zero if any element would not be finite: the all-reduce drops such contributions, so a program could otherwise
-        have its trainers work unpaid.
+        A float32 vector of shape (model.size,), the mean loss, and the execution trace. The vector is zero if any
+        element would not be finite: the all-reduce drops such gradients, so a sponsor's program could otherwise have
+        its trainers work unpaid.
     """
     gradient = gradient or model.gradient
     computed = gradient(samples)
@@ -34,12 +39,25 @@ def contribution(model: Model, samples: Samples, gradient: Callable[[Samples], G
 
 
 def execution_hash(trace: bytes | memoryview, *context: bytes | int | str) -> bytes:
-    """Return a hash that proves the computation of a `trace` within a `context`, such as the signer's role and key."""
+    """Return a hash that only a party who has computed a gradient itself can produce.
+
+    Args:
+        trace: The bytes of the gradient's execution trace: intermediate values that are never sent.
+        context: What ties the hash to one party and one step, such as a role, a key and the step number. It keeps
+            others from copying the hash.
+    """
     return blake3(msgspec.msgpack.encode(("hydra-execution/1", *context, trace))).digest()
 
 
 def attachment(computed: Gradient, swarm: bytes, step: int, peer: str) -> bytes:
-    """Return the bytes that `peer` attaches to a contribution: its float32 loss, then its execution hash."""
+    """Return the bytes that a trainer signs and sends with its gradient: its float32 loss, then its execution hash.
+
+    Args:
+        computed: The trainer's result for the step.
+        swarm: The ID of the group of trainers that it works in.
+        step: The number of the step.
+        peer: The trainer's peer ID.
+    """
     with np.errstate(over="ignore"):
         loss = np.array([computed.loss], DTYPE)
     canonicalize(loss)
@@ -47,7 +65,7 @@ def attachment(computed: Gradient, swarm: bytes, step: int, peer: str) -> bytes:
 
 
 def attached_loss(attached: bytes) -> float:
-    """Return the loss in an attachment, or NaN if it is malformed."""
+    """Return the loss that a trainer has reported in the `attachment` of its gradient, or NaN if that is too short."""
     if len(attached) < DTYPE.itemsize:
         return float("nan")
     return float(from_bytes(attached[: DTYPE.itemsize])[0])

@@ -1,4 +1,9 @@
-"""`program.json`: what a program's graphs read and compute, and the names of its files."""
+"""A program's manifest, `program.json`, and how a trainer's samples are split into micro-batches.
+
+A *program* is the folder with a job's traced graphs and initial weights. Its manifest lists the tensors, the dataset
+columns and the micro-batch shapes (*buckets*) that the graphs use. With the manifest alone, a process can arrange
+parameters and samples without parsing any graph, which it leaves to a sandbox.
+"""
 
 import math
 from abc import ABC, abstractmethod
@@ -27,11 +32,14 @@ MAX_MICRO_BATCH = 1024
 MAX_BUCKETS = 32
 MAX_LISTED_SAMPLES = 1 << 20
 NO_SEQUENCES = 0
-"""The length of the only bucket of a program whose feeds all have a fixed shape."""
+"""The `length` of the only bucket of a program in which no input has a variable length."""
 
 
 class Parameter(Document, frozen=True, kw_only=True):
-    """A trainable tensor. A graph reads it as `state/<name>` and computes `gradient/<name>`."""
+    """The name and shape of one trainable tensor of a job's model.
+
+    A graph reads the tensor as `state/<name>`, and outputs its gradient as `gradient/<name>`.
+    """
 
     name: Name
     shape: Annotated[tuple[Dimension, ...], Meta(max_length=8)]
@@ -43,9 +51,10 @@ class Parameter(Document, frozen=True, kw_only=True):
 
 
 class FrozenTensor(Document, frozen=True, kw_only=True):
-    """A tensor that never changes, such as a weight of a base model. A graph reads it as `name`.
+    """The description of one tensor that training never changes, such as a weight of a base model under LoRA.
 
-    `encoding` says how a float tensor is stored. An int tensor always takes 32 bits for each element.
+    A graph reads the tensor as the input `name`. `encoding` says how a float tensor is stored. An integer tensor always
+    takes 32 bits for each element.
     """
 
     name: Annotated[str, Meta(min_length=1, max_length=MAX_NAME_LENGTH)]
@@ -84,21 +93,24 @@ class Bucket(Document, frozen=True, kw_only=True):
 
     @classmethod
     def of(cls, length: int, rows: int) -> Self:
-        """Return a bucket that costs one unit for each of its tokens or, without sequences, for each row."""
+        """Return a micro-batch shape of `rows` sequences of `length` tokens, whose cost is its number of tokens.
+
+        A `length` of 0 stands for samples without sequences, which cost one unit each.
+        """
         return cls(length=length, rows=rows, cost=rows * max(1, length))
 
 
 def split_into_micro_batches(buckets: Sequence[Bucket], lengths: NDArray[np.integer]) -> Iterator[tuple[Bucket, slice]]:
-    """Cut samples into the micro-batches that cost the least in total, by dynamic programming.
+    """Split samples of different lengths into the micro-batches with the least total cost, by dynamic programming.
 
     The bits of a gradient depend on the result, so this rule is part of the protocol (docs/reference/training.md).
 
     Args:
-        buckets: The program's buckets, in ascending order of length.
+        buckets: The available shapes of micro-batches, in ascending order of length.
         lengths: The samples' lengths, in ascending order. The last bucket must hold the longest.
 
     Yields:
-        The bucket and the samples of each micro-batch, from the shortest.
+        The bucket of each micro-batch and the slice of `lengths` that it holds, from the shortest samples on.
     """
     fitting = np.searchsorted(lengths, [bucket.length for bucket in buckets], side="right").tolist()
     cheapest = array("q", [0]) * (len(lengths) + 1)  # the cost of all samples from each position on
@@ -122,17 +134,17 @@ def split_into_micro_batches(buckets: Sequence[Bucket], lengths: NDArray[np.inte
 
 
 class ProgramManifest(Document, frozen=True, kw_only=True):
-    """The interface of a program's graphs.
+    """The contents of `program.json`: the tensors, dataset columns and micro-batch shapes that a job's graphs use.
 
     Attributes:
-        parameters: The trainable tensors, in the order of the flat vector.
+        parameters: The trainable tensors, in the order of the flat parameter vector.
         frozen: The tensors that are not trained, in the order in which they are stored.
         cache_weights: Whether executors keep frozen weights in quantized form, which takes memory and saves time.
         feeds: The dataset columns that the graphs read.
         buckets: The shapes of micro-batches, in ascending order of length.
         targets_per_sample: The constant that divides each sample's loss, such as the mean number of predicted tokens.
         sample_buckets: For each sample of the dataset, the index of the shortest bucket that holds it. It may be empty,
-            and only helps a leader to give out equal amounts of work. See `SampleCosts`.
+            and only helps to give trainers equal amounts of work. See `SampleCosts`.
     """
 
     parameters: Annotated[tuple[Parameter, ...], Meta(min_length=1, max_length=1 << 16)]
@@ -157,7 +169,7 @@ class ProgramManifest(Document, frozen=True, kw_only=True):
 
     @property
     def encodings(self) -> dict[str, Encoding]:
-        """The encoding of each frozen tensor, by name."""
+        """How each frozen tensor is stored (float32, bfloat16 or float16), by name."""
         return {tensor.name: tensor.encoding for tensor in self.frozen}
 
     @property
@@ -172,27 +184,30 @@ class ProgramManifest(Document, frozen=True, kw_only=True):
 
     @property
     def granularity(self) -> int:
-        """The number of samples whose multiples make the best local batches.
+        """The number of samples of which a trainer's batch should be a multiple, so that its micro-batches are full.
 
-        It is exact for a single bucket. With several, the longest has many rows only if samples often fill them.
+        It is the number of rows of the longest bucket. That is exact for a single bucket. With several, the longest has
+        many rows only if samples often fill them.
         """
         return self.buckets[-1].rows
 
     @property
     def sample_bytes(self) -> int:
-        """The size of the longest sample after collation."""
+        """The bytes that the arrays of one sample take in memory if its sequences have the maximum length."""
         return sample_bytes(self.feeds, self.max_length)
 
 
 def sample_bytes(feeds: Iterable[Feed], length: int) -> int:
-    """Return the size of a sample after collation, if its sequences have `length` elements."""
+    """Return the bytes that the input arrays of one sample take in memory, if its sequences have `length` elements."""
     return 4 * sum(math.prod(feed.sample_shape(length)) for feed in feeds)
 
 
 def list_sample_buckets(buckets: Sequence[Bucket], lengths: Sequence[int]) -> bytes:
-    """Return a manifest's `sample_buckets`, given the length of each sample in the dataset.
+    """Return one byte for each sample of a dataset: the index of the shortest micro-batch shape that holds the sample.
 
-    The result is empty if even the longest samples share micro-batches. Their neighbors then decide what they cost.
+    The result is a manifest's `sample_buckets`, from which trainers estimate each sample's cost. It is empty if there
+    is only one bucket, if there are too many samples, or if even the longest samples share micro-batches, so that a
+    sample's cost depends on its neighbors.
     """
     if len(buckets) == 1 or buckets[-1].rows > 1 or len(lengths) > MAX_LISTED_SAMPLES:
         return b""
@@ -200,22 +215,23 @@ def list_sample_buckets(buckets: Sequence[Bucket], lengths: Sequence[int]) -> by
 
 
 def gradient_file(bucket: int) -> str:
-    """Return the name of the file with a bucket's gradient graph."""
+    """Return the name of the file in a job's program that holds the gradient graph for sequences of length `bucket`."""
     return f"gradient-{bucket}.json"
 
 
 def evaluation_file(bucket: int) -> str:
-    """Return the name of the file with a bucket's evaluation graph."""
+    """Return the name of the file in a job's program with the evaluation graph for sequences of length `bucket`."""
     return f"evaluation-{bucket}.json"
 
 
 class MicroBatch(NamedTuple):
-    """The samples of one run of a graph.
+    """The padded input arrays for one forward and backward pass, which covers part of a trainer's samples for a step.
 
     Attributes:
-        bucket: The length of its bucket, which selects the graphs.
-        inputs: "batch/<name>" for each feed, "weight" and "key", each with one row per slot of the micro-batch.
-        samples: The number of leading rows that hold real samples. The others have a weight of zero.
+        bucket: The length to which its sequences are padded, which selects the graph to run.
+        inputs: "batch/<name>" for each dataset column, the loss "weight" and the dropout "key", each with one entry for
+            each row of the micro-batch.
+        samples: The number of leading rows that hold real samples. The others are padding, with a weight of zero.
     """
 
     bucket: int
@@ -225,7 +241,9 @@ class MicroBatch(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ProgramLayout(ABC):
-    """A program without its graphs. They are in this process if it is a `Program`, and otherwise in a sandbox.
+    """A job's spec and manifest, with which a process arranges parameters and samples without parsing the job's graphs.
+
+    The subclass `Program` also holds the graphs. Other subclasses leave these untrusted graphs in a sandbox.
 
     Attributes:
         spec: The job's spec.
@@ -241,18 +259,21 @@ class ProgramLayout(ABC):
 
     @abstractmethod
     def gradient_operations(self, bucket: int) -> int:
-        """Return the counted operations of one micro-batch, given the length of its bucket."""
+        """Return the multiply-adds in the gradient of one micro-batch whose sequences have the length `bucket`."""
 
     def shapes(self) -> dict[str, tuple[int, ...]]:
         """Return the shape of each trainable parameter, in the order of the flat vector."""
         return {parameter.name: parameter.shape for parameter in self.manifest.parameters}
 
     def unflatten(self, vector: Vector, prefix: str = "") -> dict[str, Vector]:
-        """Return a view of each parameter's part of a flat vector, named `prefix` + the parameter's name."""
+        """Split a flat vector, such as the parameters or a gradient, into one shaped view for each trainable tensor.
+
+        Each view's key is `prefix` followed by the tensor's name.
+        """
         return unflatten(vector, self.shapes(), prefix)
 
     def buckets_of(self, samples: Samples) -> list[Bucket]:
-        """Return the bucket of each of the samples' `micro_batches`."""
+        """Return the shape (bucket) of each micro-batch into which `micro_batches` would split these samples."""
         lengths = np.sort(samples.lengths_or_zeros())
         return [bucket for bucket, _ in split_into_micro_batches(self.manifest.buckets, lengths)]
 
@@ -266,6 +287,8 @@ class ProgramLayout(ABC):
         order = np.argsort(lengths, kind="stable")
         for bucket, part in split_into_micro_batches(self.manifest.buckets, lengths[order]):
             chosen = order[part]
+            # Unused rows repeat a real sample. Zeros could make the model compute NaN, which a weight of zero would not
+            # remove.
             slots = np.full(bucket.rows, chosen[0])
             slots[: len(chosen)] = chosen
             weights = np.zeros(bucket.rows, np.float32)
@@ -274,7 +297,7 @@ class ProgramLayout(ABC):
             yield MicroBatch(bucket.length, inputs | {"weight": weights}, len(chosen))
 
     def first_micro_batch(self, samples: Samples) -> Samples:
-        """Return the samples that come first in `micro_batches`, whose gradient takes one run of one graph."""
+        """Return the `samples` that `micro_batches` puts into its first micro-batch, which are the shortest."""
         lengths = samples.lengths_or_zeros()
         order = np.argsort(lengths, kind="stable")
         _, part = next(split_into_micro_batches(self.manifest.buckets, lengths[order]))

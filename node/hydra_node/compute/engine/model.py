@@ -1,4 +1,4 @@
-"""Exact gradients of a job's program, on a flat float32 parameter vector."""
+"""Compute a job's gradients and validation scores in exact arithmetic, with the weights in one flat float32 vector."""
 
 import math
 import time
@@ -20,23 +20,30 @@ from hydra_node.compute.optim.optimizers import Vector, canonicalize
 from hydra_node.errors import HydraError
 
 MAX_THREAD_BYTES = 256 << 20
-"""The most memory that each further thread may add. Larger micro-batches have instructions that are worth sharing."""
+"""The most memory that each further thread may add in order to compute whole micro-batches of its own.
+
+The threads share a larger micro-batch instead, whose instructions have enough work for all of them.
+"""
 MIN_THREAD_OPERATIONS = 1 << 26
-"""A smaller micro-batch takes less time than the Python code around it, which only one thread can run at a time."""
+"""The fewest multiply-adds for which a micro-batch gets a thread of its own.
+
+A smaller one takes less time than the Python code around it, which only one thread can run at a time.
+"""
 _SORTED_MICRO_BATCHES = 16  # read at once, so that samples of similar length can share a micro-batch
 
 
 class GradientMismatchError(HydraError):
-    """This machine does not reproduce the sponsor's first gradient."""
+    """This machine computes another first gradient for a job than the sponsor did, so one of them computes wrongly."""
 
 
 class Gradient(NamedTuple):
-    """The result of a forward and backward pass.
+    """The result of a forward and backward pass over some samples.
 
     Attributes:
         vector: The flat float32 gradient, in the order of the trainable parameters, averaged over the samples.
         loss: The mean loss.
-        trace: The execution trace, float32 (TRACE_SIZE,). It proves the work, so it is never sent to other trainers.
+        trace: The execution trace, float32 of shape (TRACE_SIZE,): intermediate values that prove the work. It is never
+            sent to other trainers.
     """
 
     vector: Vector
@@ -45,12 +52,12 @@ class Gradient(NamedTuple):
 
 
 def empty_trace() -> Vector:
-    """Return the execution trace of no samples, in a new array."""
+    """Return a new array of zeros, to which the execution traces (proofs of work) of micro-batches can be added."""
     return np.zeros(TRACE_SIZE, np.float32)
 
 
 class Score(NamedTuple):
-    """The loss summed over `targets` labels or tokens, of which `correct` are predicted correctly."""
+    """One sample's result: the `loss` summed over its `targets` (labels or tokens), and how many are `correct`."""
 
     loss: float
     correct: float
@@ -58,11 +65,11 @@ class Score(NamedTuple):
 
 
 class Model(ABC):
-    """Computes a program's gradients at the weights in one flat vector, here or in a sandbox. Not thread-safe.
+    """Computes the gradients of a job's model, in this process or in a sandbox. It is not thread-safe.
 
     Attributes:
-        program: The job's program.
-        parameters: The current trainable weights, of shape (size,). They may be changed in place.
+        program: The job's spec and the layout of its parameters and samples.
+        parameters: The current trainable weights as a flat vector of shape (size,). They may be changed in place.
         size: The number of trainable parameters.
         threads: The CPU threads that a computation uses. Like the device, it never changes a result.
     """
@@ -76,18 +83,24 @@ class Model(ABC):
     @property
     @abstractmethod
     def device(self) -> str:
-        """Where the graphs run at present."""
+        """The device that currently computes the gradients, such as "cpu" or "opencl:0". It changes if a GPU fails."""
 
     @abstractmethod
     def gradient(self, samples: Samples) -> Gradient:
-        """Return the gradient of the mean loss in a new vector; zero if `samples` is empty."""
+        """Return the gradient of the mean loss over `samples` at the current parameters.
+
+        It is zero if there are no samples.
+        """
 
     @abstractmethod
     def micro_gradient(self, batch: MicroBatch) -> Gradient:
-        """Return one micro-batch's term of `gradient`. `add_gradients` combines such terms to the same bits."""
+        """Return one micro-batch's share of a batch's gradient, so that micro-batches can run in different places.
+
+        `add_gradients` adds the shares up to exactly the bits that `gradient` gives for the whole batch.
+        """
 
     def vector(self) -> Vector:
-        """Return a copy of the trainable parameters."""
+        """Return a copy of the trainable parameters, as one flat float32 vector."""
         return self.parameters.copy()
 
     def load(self, parameters: Vector) -> None:
@@ -97,14 +110,17 @@ class Model(ABC):
         self.parameters[:] = parameters
 
     def cpu_seconds(self) -> float:
-        """Read a clock that counts the CPU time of the calling thread's computations, divided by `threads`."""
+        """Return the reading of a CPU clock, in seconds per thread.
+
+        The difference of two readings is a computation's cost.
+        """
         if self.threads == 1:
             return time.thread_time()
         return time.process_time() / self.threads  # the calling thread's own clock would miss its helpers
 
 
 class FlatModel(Model):
-    """Runs a program in this process. Create it with `of`.
+    """A `Model` that runs a job's graphs in this process, and not in a sandbox. Create it with `of`.
 
     Attributes:
         spare_bytes: The further memory that it may take to give each thread whole micro-batches. With too little, the
@@ -123,10 +139,10 @@ class FlatModel(Model):
 
     @classmethod
     def of(cls, program: Program, device: str = "cpu", threads: int = 1, free_bytes: float = math.inf) -> Self:
-        """Read a program's initial weights and prepare to run it.
+        """Load a job's initial weights into this process, and return a model that computes gradients with them.
 
         Args:
-            program: The job's program.
+            program: The job's graphs and weights.
             device: "cpu" or "opencl:N". The CPU takes over from a device that fails; see `exact.devices`.
             threads: The CPU threads to use.
             free_bytes: The memory that is left once the program is loaded. See `spare_memory`.
@@ -161,11 +177,14 @@ class FlatModel(Model):
         return self._accumulate([batch])
 
     def inputs(self, batch: MicroBatch) -> dict[str, Array]:
-        """Return all inputs of a micro-batch's graphs except the frozen ones. The weights are views, not copies."""
+        """Return the arrays that a graph needs for one micro-batch: its samples, and views of the trainable weights.
+
+        The frozen weights are not included, because the executor holds them.
+        """
         return self._state | batch.inputs
 
     def score_each(self, samples: Samples) -> Iterator[Score]:
-        """Yield the outputs of the evaluation graphs for each sample, in the order of the micro-batches."""
+        """Yield the loss and the correct predictions of each sample at the current weights, shortest sample first."""
         batches = list(self.program.micro_batches(samples))
         graphs = [self.program.graphs[batch.bucket].evaluation for batch in batches]
         runs = [
@@ -195,30 +214,40 @@ class FlatModel(Model):
 
 
 def score_samples(model: FlatModel, samples: SampleSource) -> Iterator[Score]:
-    """Yield the score of each of the `samples` at a model's current weights, though not in the samples' order."""
+    """Yield a model's loss and correct predictions for each of the `samples`, which are read a few batches at a time.
+
+    The scores do not come in the order of the samples.
+    """
     for batch in samples.batches(_SORTED_MICRO_BATCHES * model.program.manifest.micro_batch):
         yield from model.score_each(batch)
 
 
 def spare_memory(threads: int, free_bytes: float = math.inf) -> int:
-    """Return the `spare_bytes` of a `FlatModel` with so many `threads`, given the memory that its job leaves free."""
+    """Return the extra bytes that a model may use so that each of its `threads` computes whole micro-batches.
+
+    The result is at most half of `free_bytes`, the memory that is left once the job is loaded.
+    """
     return int(min((threads - 1) * MAX_THREAD_BYTES, free_bytes / 2))
 
 
 def load_executor(program: Program, device: str, threads: int) -> execution.Executor:
-    """Return a tested executor that holds a program's frozen weights. See `FlatModel.of`."""
+    """Load a job's frozen weights, and return an executor for its graphs on a `device` that passes the self-test."""
     cache_weights = program.manifest.cache_weights
     return devices.tested_executor(program.read_frozen(), device, threads, cache_weights=cache_weights)
 
 
 def add_gradients(size: int, terms: Iterable[Gradient]) -> Gradient:
-    """Add the results of `FlatModel.micro_gradient`, which must come in the order of `Program.micro_batches`."""
+    """Add up the gradients of micro-batches, each of `size` elements, to the gradient of their whole batch.
+
+    A sum of floats depends on its order, so the `terms` must come in the order of `ProgramLayout.micro_batches`.
+    """
     vector = np.zeros(size, np.float32)
     loss = np.float32(0)
     trace = empty_trace()
     with np.errstate(all="ignore"):
         for term in terms:
             vector += term.vector
+            # A Python float would add in 64 bits, and give other bits than an executor that adds to a float32 total.
             loss += np.float32(term.loss)
             trace += term.trace
     canonicalize(vector)
@@ -227,9 +256,13 @@ def add_gradients(size: int, terms: Iterable[Gradient]) -> Gradient:
 
 
 def first_gradient(model: Model, samples: SampleSource) -> str:
-    """Return the digest that a spec states as `first_gradient`, given the initial weights and the training split.
+    """Return the digest of a job's first gradient, by which machines check that they compute what the sponsor computed.
 
     It is the BLAKE3 hash, in hexadecimal, of the gradient of the first micro-batch of the job's first samples.
+
+    Args:
+        model: The job's model with its initial weights.
+        samples: The job's training split.
     """
     program = model.program
     batch = samples.draw_first(program.spec, program.manifest.micro_batch)
@@ -237,7 +270,11 @@ def first_gradient(model: Model, samples: SampleSource) -> str:
 
 
 def check_first_gradient(model: Model, samples: SampleSource, expected: str) -> None:
-    """Raise GradientMismatchError unless `first_gradient` gives the `expected` digest, which the spec states."""
+    """Check that this machine reproduces the sponsor's first gradient of a job, before any stake is risked on the job.
+
+    Raises:
+        GradientMismatchError: `first_gradient` does not give the `expected` digest, which the job's spec states.
+    """
     computed = first_gradient(model, samples)
     if computed != expected:
         raise GradientMismatchError(

@@ -1,7 +1,7 @@
-"""Compile the kernels of training ahead of their use.
+"""Compile the Numba kernels that training needs, before their first use.
 
-A sandbox cannot write to Numba's cache, because other processes run what is in there. So its parent compiles, once for
-each installation, and gives it a copy.
+A sandbox cannot write to Numba's cache, because other processes run the code that is in there. So its parent compiles
+the kernels, once for each installation, and gives the sandbox a copy of the cache.
 """
 
 import functools
@@ -14,7 +14,7 @@ from hydra_node.system.allocator import infrequent_garbage_collection
 
 @functools.cache
 def compile_kernels() -> list[Any]:
-    """Compile the kernels of graphs and optimizers, or load them from the cache, and return them."""
+    """Compile the Numba functions that run graphs and optimizers, or load them from the cache, and return them."""
     from hydra_node.compute.exact.fused import executor, machine
     from hydra_node.compute.optim import loops
 

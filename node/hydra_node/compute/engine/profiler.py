@@ -1,4 +1,8 @@
-"""What a job costs on this machine. Memory is counted before anything is allocated; throughput is measured."""
+"""Estimate what a training job costs: its memory on a computer or in a browser tab, and its time.
+
+Memory and work are counted from the graphs before anything is allocated, because the graphs come from a stranger.
+Throughput is measured on this machine.
+"""
 
 import math
 import time
@@ -37,32 +41,50 @@ TRAINER_RUNTIME_BYTES = 450_000_000  # resident in a trainer and its sandbox tog
 
 
 class InsufficientMemoryError(HydraError):
-    """The job needs more memory than is available."""
+    """A training job needs more memory than this machine has available, or than its owner allows."""
 
 
 def state_bytes(spec: EngineSpec, vectors: int = VECTORS) -> int:
-    """Return the memory of the weights, a gradient and `vectors` more copies; by default, those of a trainer."""
+    """Return the bytes of a job's frozen weights, its trainable weights, a gradient, and `vectors` more such vectors.
+
+    The default of `vectors` covers the buffers of a process that trains or validates the job.
+    """
     return spec.frozen_bytes + vector_bytes(spec.parameters, vectors)
 
 
 def vector_bytes(parameters: int, vectors: int = TRAINER_VECTORS) -> int:
-    """Return the memory of the trainable weights, a gradient and `vectors` more copies."""
+    """Return the bytes of `parameters` float32 weights, their gradient, and `vectors` more vectors of the same size.
+
+    The default of `vectors` covers the buffers of a trainer and its sandbox.
+    """
     return 4 * (2 + vectors) * parameters
 
 
 def batch_bytes(samples: int, sample_bytes: int) -> int:
-    """Return the memory of a batch. Collating copies the samples out of their rows, and so does leaving the sandbox."""
+    """Return the peak memory of a batch of `samples` that take `sample_bytes` each.
+
+    There are three copies: the dataset's rows, the stacked arrays, and the arrays on the other side of the sandbox.
+    """
     return 3 * samples * sample_bytes
 
 
 def executor_bytes(graphs: Sequence[Graph], encodings: Mapping[str, Encoding], cache_weights: bool) -> int:
-    """Return the memory of parsed graphs and of the executor that runs them, given each frozen input's encoding."""
+    """Return the memory that parsing and running some graphs takes on a CPU, apart from their inputs and outputs.
+
+    Args:
+        graphs: The graphs that one executor runs.
+        encodings: How each frozen input is stored.
+        cache_weights: Whether the executor also keeps the frozen weights in quantized form.
+    """
     parsed = NODE_BYTES * sum(len(graph.nodes) for graph in graphs)
     return parsed + memory_bytes(graphs, encodings, cache_weights=cache_weights)
 
 
 def working_bytes(program: Program) -> int:
-    """Return the memory that loading and training a program take in addition to `state_bytes`, without running it."""
+    """Return the peak memory that a job needs besides its weights and model-sized vectors, without running the job.
+
+    It covers reading the weights' files, a whole step's samples, the parsed graphs and their intermediate results.
+    """
     spec = program.spec
     # Reading copies the tensors out of their file.
     loading = 2 * program.largest_shard_bytes()
@@ -76,11 +98,16 @@ def working_bytes(program: Program) -> int:
 
 
 def check_memory(spec: EngineSpec, memory_limit: int | None, vectors: int = TRAINER_VECTORS, working: int = 0) -> int:
-    """Raise InsufficientMemoryError unless `state_bytes` and `working` more bytes are available.
+    """Check that this process has the memory for a job, and return the bytes that would remain free.
 
-    The result is the number of bytes that would still be free.
+    Args:
+        spec: The job's spec.
+        memory_limit: The maximum resident memory of this process in bytes, or None for all that is available.
+        vectors: The model-sized vectors that are needed besides the weights and a gradient.
+        working: The further bytes that are needed; see `working_bytes`.
 
-    `memory_limit` is the maximum resident memory of this process in bytes, or None for all that is available.
+    Raises:
+        InsufficientMemoryError: The job does not fit.
     """
     free: int = psutil.virtual_memory().available
     if memory_limit is not None:
@@ -98,7 +125,9 @@ def check_memory(spec: EngineSpec, memory_limit: int | None, vectors: int = TRAI
 def build_model_within_memory(
     program: Program, device: str = "cpu", memory_limit: int | None = None, *, vectors: int = VECTORS, threads: int = 1
 ) -> FlatModel:
-    """Load a stranger's program like `FlatModel.of`, but first apply `check_memory` to its longest samples.
+    """Load an untrusted program as a model, like `FlatModel.of`, after checking that its longest samples fit in memory.
+
+    See `check_memory` for `memory_limit` and `vectors`.
 
     Raises:
         InsufficientMemoryError: The program does not fit. Nothing has been allocated.
@@ -108,7 +137,10 @@ def build_model_within_memory(
 
 
 PHONE_TAB_BYTES = 700_000_000
-"""The memory target of a browser tab, about a third of a cheap phone's. A job gives up speed to meet it."""
+"""The memory that a job for browsers aims to fit in: about a third of a cheap phone's.
+
+A job gives up speed to meet it.
+"""
 MAX_TAB_BYTES = 3 << 30
 """The most memory that a browser tab may use on any device. WebAssembly has addresses of 32 bits."""
 
@@ -117,14 +149,17 @@ _MESSAGE_COPIES = 4  # of the parameters or the gradient, on their way or awaiti
 
 
 class TabPlan(NamedTuple):
-    """Whether a tab also keeps the frozen weights in quantized form, and an estimate of all its memory in bytes."""
+    """How a browser tab runs a job: whether it caches the frozen weights in quantized form, and its estimated bytes."""
 
     cache_weights: bool
     nbytes: int
 
 
 def plan_tab(program: Program) -> TabPlan:
-    """Cache the weights only if that fits a phone. It changes no bit, so a browser need not do as trainers do.
+    """Estimate the memory that a browser tab needs for a job, and decide whether the tab caches the quantized weights.
+
+    The cache saves time, and is used only if the tab then still fits a phone. It changes no result, so a browser need
+    not choose as other trainers do.
 
     Raises:
         UnsupportedModelError: No browser would have the memory.
@@ -144,7 +179,13 @@ def plan_tab(program: Program) -> TabPlan:
 
 
 def tab_bytes(graphs: Sequence[Graph], encodings: Mapping[str, Encoding], *, cache_weights: bool) -> int:
-    """Estimate a tab's resident memory, given each bucket's gradient graph and each frozen input's encoding."""
+    """Estimate the resident memory of a browser tab that computes a job's gradients.
+
+    Args:
+        graphs: The job's gradient graphs, one for each shape of micro-batch.
+        encodings: How each frozen input is stored.
+        cache_weights: Whether the tab also keeps the frozen weights in quantized form.
+    """
     inputs = sum(encodings.get(name, Encoding.FLOAT32).nbytes(size) for name, size in input_sizes(graphs).items())
     result = 4 * sum(view.size for view in graphs[0].outputs.values())
     machine = memory_bytes(graphs, encodings, cache_weights=cache_weights)
@@ -152,7 +193,7 @@ def tab_bytes(graphs: Sequence[Graph], encodings: Mapping[str, Encoding], *, cac
 
 
 def input_sizes(graphs: Sequence[Graph]) -> dict[str, int]:
-    """Return the most elements that each input has in any of the graphs."""
+    """Return, for the name of each input of the `graphs`, the most elements that it has in any of them."""
     sizes: dict[str, int] = {}
     for graph in graphs:
         for name, (_, shape) in graph.inputs.items():
@@ -161,9 +202,12 @@ def input_sizes(graphs: Sequence[Graph]) -> dict[str, int]:
 
 
 def measure_throughput(model: Model, samples: SampleSource, cpu_limit: float = 1.0) -> float:
-    """Return the throughput in samples per second.
+    """Measure how many samples per second this machine computes gradients for.
 
-    It is lowered if other batches than the timed one could select graphs that take far more work than they state.
+    Blocks for half a second or a few batches.
+
+    The result is lowered if the sponsor has understated the cost of a graph that other batches than the timed one
+    select.
 
     Args:
         model: Runs the job's program.
@@ -223,16 +267,17 @@ def _highest_rate(program: ProgramLayout) -> float:
 
 
 def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:
-    """Bound the counted operations of a sample's gradient if one trainer computes each step, without running anything.
+    """Return an upper bound on the mean multiply-adds that a job's gradient takes for each sample, running nothing.
 
-    Timing a few samples would miss rare ones that select a costly graph. The sponsor also states the costs by which
-    buckets are selected, and could hide a costly graph in one that only some local batches select. So every unit of
-    stated cost is charged at the rate of the graph that understates it most. No part of a step costs more than the
-    whole, so the bound for a step also holds for each contribution to it.
+    The bound assumes that one trainer computes each step. Timing a few samples would miss rare ones that select a
+    costly graph. The sponsor also states the costs by which micro-batch shapes are selected, and could hide a costly
+    graph in a shape that only some batches select. So every unit of stated cost is charged at the rate of the graph
+    that understates it most. No part of a step costs more than the whole, so the bound for a step also holds for each
+    trainer's part.
 
     Args:
         program: The job's program, which is untrusted.
-        lengths: The lengths of all samples that the job trains on; zeros without sequences.
+        lengths: The lengths of all samples that the job trains on; zeros if they have no sequences.
     """
     spec, buckets = program.spec, program.manifest.buckets
     # In the sponsor's order, long samples could share micro-batches that they will not share in training.
@@ -245,10 +290,11 @@ def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:
 
 
 def worst_step_operations(program: ProgramLayout) -> float:
-    """Bound the counted operations of any contribution, and of any step that up to `min_trainers` share.
+    """Return an upper bound on the multiply-adds of one step of a job, whichever samples the step has.
 
-    The bound does not depend on the dataset. The sponsor's seed can put the few costliest samples into one step, and
-    the state in an accusation can select any samples at all.
+    The bound holds for any one trainer's part, and for a whole step that up to `min_trainers` share. It does not depend
+    on the dataset, because the sponsor's seed can put the few costliest samples into one step, and the state in an
+    accusation can select any samples at all.
     """
     spec = program.spec
     buckets = program.manifest.buckets

@@ -1,7 +1,13 @@
-"""A job's program: the graphs of its loss and gradient, its initial weights, and how samples reach them.
+"""Write and load a job's *program*: the folder with the graphs of its loss and gradient, and its initial weights.
 
-A program is a folder of data that the sponsor traced (see docs/reference/training.md). Nothing in it is trusted:
-`load_program` checks it against the spec, so running it costs at most its counted operations and memory.
+The sponsor traces a model into this folder (see docs/reference/training.md), and trainers run it in place of any code.
+Nothing in it is trusted: `load_program` checks it against the job's spec, so running it costs at most its counted
+operations and memory.
+
+The frozen tensors lie one after another in a stream of bytes, which is cut into files. Each tensor is padded with zeros
+to a multiple of FROZEN_ALIGNMENT, and its name and shape are only in the manifest. The stream therefore depends on
+nothing but the base model: jobs with other adapters, data or lengths share its blocks, and a machine downloads them
+once.
 """
 
 import errno
@@ -52,12 +58,14 @@ SCORES = ("loss", "correct", "targets")
 _REMEDY = "choose another job, or create this one again"
 
 _graphs_in_use = WeakValueDictionary[bytes, Graph]()
-"""The checked graphs to which this process still refers, by the digest of their file. Checking a model's graphs and
-planning them for the executor takes seconds, and a plan lasts as long as its graph."""
+"""The checked graphs to which this process still refers, by the digest of their file.
+
+Checking a model's graphs and planning them for the executor takes seconds, and a plan lasts as long as its graph.
+"""
 
 
 class SizedFile(Protocol):
-    """A file that is not on the local file system, such as one in the block store. `size` is in bytes."""
+    """A readable file with a `name` and a `size` in bytes that is stored elsewhere, such as in the block store."""
 
     @property
     def name(self) -> str: ...
@@ -71,7 +79,7 @@ ProgramFile = Path | SizedFile
 
 
 class Graphs(NamedTuple):
-    """The graphs of one bucket.
+    """The two graphs that a job has for one shape of micro-batch: one for training, and one for evaluation.
 
     Attributes:
         gradient: Computes "gradient/<name>" for each parameter, and the weighted sum "loss" of shape ().
@@ -84,7 +92,7 @@ class Graphs(NamedTuple):
 
 
 class Counts(NamedTuple):
-    """The fields of a spec that state the size of its program."""
+    """The size of a job's model as its spec states it: trainable parameters, frozen elements, and their bytes."""
 
     parameters: int
     frozen: int
@@ -93,11 +101,13 @@ class Counts(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Program(ProgramLayout):
-    """A validated program, as returned by `load_program`. Weights stay in its files until they are asked for.
+    """A job's validated graphs and the files of its weights, as `load_program` returns them.
+
+    Weights are read on demand.
 
     Attributes:
-        graphs: The graphs of each bucket, by its length.
-        files: All files of the folder, by name.
+        graphs: The graphs of each shape of micro-batch, by its sequence length.
+        files: All files of the program's folder, by name.
     """
 
     graphs: Mapping[int, Graphs]
@@ -129,12 +139,15 @@ class Program(ProgramLayout):
         return vector
 
     def read_frozen(self) -> dict[str, Frozen]:
-        """Return the frozen tensors by their input names, mapped from a temporary file. See `map_frozen`."""
+        """Return the model's frozen tensors by their input names, as read-only views of a temporary file."""
         contents = (shard.read_bytes() for shard in self._shards(FROZEN_PREFIX))
         return map_frozen(self.manifest.frozen, contents)
 
     def collate(self, columns: Sequence[Column], rows: Sequence[Row]) -> Samples:
-        """Convert rows of the job's dataset to a batch. Raises InvalidSamplesError unless they match the manifest."""
+        """Stack rows of the job's dataset into a batch of arrays.
+
+        Raises InvalidSamplesError if they do not fit the model.
+        """
         return collate(self.manifest.feeds, self.manifest.max_length, columns, rows)
 
     def _shards(self, *prefixes: str) -> list[ProgramFile]:
@@ -142,7 +155,7 @@ class Program(ProgramLayout):
 
 
 def load_program(spec: EngineSpec, files: Iterable[ProgramFile]) -> Program:
-    """Read a program's manifest and graphs and check them against the spec, without allocating any tensor.
+    """Read an untrusted job's manifest and graphs, and check them against its spec, without allocating any tensor.
 
     A graph that another program of this process already holds is shared with it, and is not parsed or planned again.
 
@@ -230,7 +243,10 @@ def write_program(
 
 
 def describe_frozen(tensors: Mapping[str, Frozen], encodings: Mapping[str, Encoding]) -> tuple[FrozenTensor, ...]:
-    """Return the manifest's entries for tensors by their input names. Those without an encoding take 32 bits."""
+    """Return the manifest's entry (name, type, shape and storage) for each of a model's frozen tensors.
+
+    A tensor that `encodings` does not name is stored in 32 bits.
+    """
     entries = []
     for name, tensor in tensors.items():
         dtype = DType.FLOAT if isinstance(tensor, CompactWeight) else DType(tensor.dtype.name)
@@ -240,12 +256,15 @@ def describe_frozen(tensors: Mapping[str, Frozen], encodings: Mapping[str, Encod
 
 
 def frozen_stream_bytes(entries: Iterable[FrozenTensor]) -> int:
-    """Return the size of the stream that holds `entries`."""
+    """Return the total bytes that these frozen tensors take in a program's files, including the padding after each."""
     return sum(_aligned(entry.encoding.nbytes(entry.size)) for entry in entries)
 
 
 def _write_frozen(folder: Path, entries: Sequence[FrozenTensor], tensors: Mapping[str, Frozen]) -> None:
-    """Write the stream into an existing folder. Only one tensor at a time is converted to its encoding."""
+    """Write the frozen tensors into files in an existing folder.
+
+    Only one tensor at a time is converted to its encoding.
+    """
     written = 0
     for part in itertools.chain.from_iterable(_frozen_parts(entry, tensors[entry.name]) for entry in entries):
         remaining = part
@@ -263,17 +282,18 @@ def _frozen_parts(entry: FrozenTensor, tensor: Frozen) -> Iterator[Array]:
 
 
 def map_frozen(entries: Sequence[FrozenTensor], contents: Iterable[bytes]) -> dict[str, Frozen]:
-    """Copy a stream to a temporary file, and return its tensors by name as read-only views of that file.
+    """Copy a program's frozen weights to a temporary file, and return them by name as read-only views of that file.
 
     The system can drop such pages whenever the machine's owner needs the memory, and read them again later. The file
     has no name, so it disappears with its last view, or with the process however that ends.
 
     Args:
-        entries: The tensors of the stream.
-        contents: The stream's files in order, which have `frozen_stream_bytes(entries)` bytes in all.
+        entries: The manifest's description of the tensors.
+        contents: The contents of the program's `frozen-*.bin` files in order, `frozen_stream_bytes(entries)` bytes in
+            all.
 
     Raises:
-        OSError: The disk is full. This is no HydraError, which a validator could take for a fault of the job.
+        OSError: The disk is full. This is not a HydraError, which a validator could take for a fault of the job.
     """
     if not entries:
         return {}
@@ -351,7 +371,7 @@ def _copy_parameter(name: str, tensor: Array, target: Vector) -> None:
 
 
 def _check_frozen(spec: EngineSpec, manifest: ProgramManifest, files: Mapping[str, ProgramFile]) -> None:
-    """Machines decide from the spec whether a job fits, before they download anything else."""
+    """Check the frozen tensors against the spec, from which machines decide whether a job fits before any download."""
     values = sum(tensor.size for tensor in manifest.frozen)
     if values > spec.frozen:
         raise HydraError(f"the program has {values:,} frozen values", expected=f"at most {spec.frozen:,}")
@@ -367,6 +387,7 @@ def _check_frozen(spec: EngineSpec, manifest: ProgramManifest, files: Mapping[st
 
 def _read_graphs(manifest: ProgramManifest, files: Mapping[str, ProgramFile]) -> dict[int, Graphs]:
     graphs = {}
+    # All graphs share one limit. With a limit for each, a sponsor could multiply it by the number of buckets.
     remaining = MAX_GRAPH_BYTES
     for bucket in manifest.buckets:
         pair = []

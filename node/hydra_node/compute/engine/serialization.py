@@ -1,4 +1,7 @@
-"""In-memory safetensors serialization. Unlike the library, it releases the GIL and loads without copying."""
+"""Read and write the safetensors format in memory.
+
+Unlike the safetensors library, this code releases the GIL while it copies, and loads tensors without copying them.
+"""
 
 import itertools
 import json
@@ -32,11 +35,11 @@ Tensors = dict[str, npt.NDArray[Any]]
 
 
 class InvalidTensorsError(HydraError):
-    """The data is not valid safetensors."""
+    """Bytes that should be a safetensors file are malformed, or have too large a header."""
 
 
 class TensorHeader(NamedTuple):
-    """What the header says of a tensor: its `dtype`, such as "float32", the bytes of one element, and its shape."""
+    """What a safetensors header says of one tensor: its `dtype`, such as "float32", bytes per element, and shape."""
 
     dtype: str
     itemsize: int
@@ -55,7 +58,10 @@ def save(tensors: Mapping[str, npt.NDArray[np.generic]], metadata: Mapping[str, 
 
 
 def buffers(tensors: Mapping[str, npt.NDArray[np.generic]], metadata: Mapping[str, str]) -> list[memoryview]:
-    """Return the consecutive parts of a safetensors file, which alias the tensors."""
+    """Return a safetensors file with these tensors as a list of buffers to be written in order, without copying.
+
+    The buffers share the tensors' memory, so the tensors must not change until the buffers have been written.
+    """
     layouts = {name: TensorHeader(tensor.dtype.name, tensor.itemsize, tensor.shape) for name, tensor in tensors.items()}
     prefix, order = file_header(layouts, metadata)
     contents = (np.ascontiguousarray(tensors[name]).reshape(-1).view(np.uint8).data for name in order)
@@ -63,7 +69,10 @@ def buffers(tensors: Mapping[str, npt.NDArray[np.generic]], metadata: Mapping[st
 
 
 def file_header(layouts: Mapping[str, TensorHeader], metadata: Mapping[str, str]) -> tuple[bytes, list[str]]:
-    """Return the start of a safetensors file, and the names of the tensors in the order in which their bytes follow."""
+    """Return the header of a safetensors file, and the tensors' names in the order in which their bytes must follow.
+
+    With it, a caller can write a large file one tensor at a time.
+    """
     header: dict[str, object] = {_METADATA: dict(metadata)}
     end = 0
     # Widest dtypes first, so that every tensor is aligned.
@@ -78,7 +87,13 @@ def file_header(layouts: Mapping[str, TensorHeader], metadata: Mapping[str, str]
 
 
 def load(data: bytes | memoryview, max_header_bytes: int = _MAX_HEADER_BYTES) -> tuple[Tensors, dict[str, str]]:
-    """Return writable tensors and the metadata. The tensors alias `data` if it is writable and aligned."""
+    """Parse an untrusted safetensors file, and return its tensors and its metadata.
+
+    The tensors are writable. They share the memory of `data` if that is writable and aligned, and are copies otherwise.
+
+    Raises:
+        InvalidTensorsError: The data is malformed, or its header exceeds `max_header_bytes`.
+    """
     data = memoryview(data)
     start = _ALIGNMENT + int.from_bytes(data[:_ALIGNMENT], "little")
     if start > max_header_bytes:
@@ -87,6 +102,8 @@ def load(data: bytes | memoryview, max_header_bytes: int = _MAX_HEADER_BYTES) ->
         header = msgspec.json.decode(data[_ALIGNMENT:start], type=dict[str, msgspec.Raw])
         metadata = msgspec.json.decode(header.pop(_METADATA, b"{}"), type=dict[str, str])
         entries = {name: msgspec.json.decode(raw, type=_Entry) for name, raw in header.items()}
+        # Thousands of tensors that name the same bytes would each be copied, which multiplies the file's size in
+        # memory.
         _check_disjoint(entry.data_offsets for entry in entries.values())
         return {name: _tensor(data[start:], entry) for name, entry in entries.items()}, metadata
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError, KeyError, ValueError) as error:

@@ -1,4 +1,10 @@
-"""Partitioning of the global batch into local batches, based on the members' telemetry."""
+"""Divide each step's samples among the trainers, by their reported speed and by what each sample costs.
+
+A program's manifest may name a micro-batch shape for each sample, from which its cost is known without fetching it.
+That is only the sponsor's claim, and it only steers which trainer gets which samples. A false claim changes no result.
+It slows the sponsor's own job, and can shift long samples to some trainers, who are paid by the sample, as the trainer
+that plans a step could anyway.
+"""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
@@ -29,12 +35,14 @@ _COSTLY_PERCENTILE = 97  # most batches have such a sample
 
 @dataclass(frozen=True)
 class SampleCosts:
-    """The work for a job's training samples, in the units of `batching.packing`. Create it with `of`.
+    """The estimated computation that each training sample of a job takes, so that long samples can be spread evenly.
+
+    Create it with `of`. Costs are in the units of `batching.packing`.
 
     Attributes:
-        units: The training split, with the work for each sample as the tensor "units".
+        units: The training split, with the cost of each sample as the tensor "units".
         sampler: The order in which the job trains on the split.
-        costliest: The work for the costliest sample of a typical batch, relative to that for an average sample.
+        costliest: The cost of the costliest sample of a typical batch, relative to that of an average sample.
     """
 
     units: SampleSource
@@ -43,10 +51,11 @@ class SampleCosts:
 
     @classmethod
     def of(cls, program: ProgramLayout) -> Self | None:
-        """Return the costs of a program's samples, or None if its trainers' shares are counted in samples.
+        """Estimate the cost of each of a job's samples, or return None if all samples are to count as equally costly.
 
-        Packing gives each sample a range of its own in a step's record, which has room for only so many. In a larger
-        batch, long and short samples even out anyway.
+        The result is None if the manifest does not list the samples' lengths, or if the global batch is large.
+        Assigning by cost gives each sample a range of its own in a step's record, which has room for only so many. In a
+        larger batch, long and short samples even out anyway.
         """
         spec, manifest = program.spec, program.manifest
         if not manifest.sample_buckets or spec.global_batch > MAX_PLANNED_RETRIES:
@@ -59,13 +68,18 @@ class SampleCosts:
         return cls(train, Sampler(spec.seed, len(train)), costliest)
 
     def at(self, ranges: Ranges) -> FloatArray:
-        """Return the work for the sample at each of the sampler's positions in `ranges`, in order."""
+        """Return the cost of the sample at each position in `ranges` of the job's shuffled order."""
         return self.units.draw(self.sampler, ranges).tensors["units"]
 
 
 @dataclass(frozen=True, slots=True)
 class SamplerPlanValidator(StepConstraints):
-    """Checks that a plan assigns only pending positions, at most `lookahead` beyond the cursor."""
+    """The rule by which members check a proposed training step: it may assign only samples that are still pending.
+
+    Attributes:
+        sampler_state: The job's progress through its samples before the step.
+        lookahead: The most samples that a step may assign, which is the global batch size.
+    """
 
     sampler_state: SamplerState = field(default_factory=SamplerState)
     lookahead: int = 0
@@ -75,13 +89,13 @@ class SamplerPlanValidator(StepConstraints):
 
 
 class SamplePlanner:
-    """Assigns each step's samples to the members of a swarm.
+    """Decides which samples each trainer computes in a step, so that all trainers finish at about the same time.
 
     Args:
-        shares: The name of the batch policy.
-        global_batch: The samples of all members in one step.
-        micro_batch: The samples that a member computes at once.
-        costs: What each sample costs, if members should get shares of the work instead of shares of the samples.
+        shares: The name of the batch policy: "equal", "waterfill" or "rl".
+        global_batch: The samples of all trainers in one step.
+        micro_batch: The samples that a trainer computes at once.
+        costs: What each sample costs, if trainers should get shares of the work instead of shares of the samples.
     """
 
     def __init__(self, shares: str, global_batch: int, micro_batch: int = 1, costs: SampleCosts | None = None) -> None:
@@ -92,7 +106,7 @@ class SamplePlanner:
     def plan(
         self, sampler_state: SamplerState, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]
     ) -> dict[str, Ranges]:
-        """Return the sampler's positions for each of the `members`, given the latest `telemetry` of each member."""
+        """Return the ranges of sample positions that each of the `members` computes next, given their timings."""
         if self._costs is None:
             return sampler_state.plan(self._shares.plan(self._batch, members, telemetry))
         (pending,) = sampler_state.plan({members[0]: self._batch.total}).values()
@@ -105,9 +119,10 @@ class SamplePlanner:
         return {member: merge_ranges((at, at + 1) for at in positions[owners == member].tolist()) for member in members}
 
     def work(self, ranges: Ranges) -> int:
-        """Return the `Telemetry.samples` of a local batch: its units of work, or else its samples with their padding.
+        """Return the amount of work in a trainer's batch, which it reports with its timing as `Telemetry.samples`.
 
-        The samples that only fill the last micro-batch count, since they take as long as real ones.
+        It is the sum of the samples' costs if those are known. Otherwise it is the number of samples, rounded up to
+        whole micro-batches, since padding takes as long as real samples.
         """
         if self._costs is None:
             return int(self._batch.padded(np.array(count_positions(ranges))))

@@ -1,4 +1,8 @@
-"""The replicated training state, its serialization and its digest."""
+"""The training state that all trainers and validators of a job replicate, and the files in which it is saved.
+
+A serialized *state* has all that is needed to continue training. A *checkpoint* file has only the trainable weights,
+and is what a job publishes as its result.
+"""
 
 import json
 from dataclasses import dataclass
@@ -24,12 +28,19 @@ _MAX_HEADER_BYTES = 16 << 20
 
 
 class InvalidStateError(HydraError):
-    """A serialized training state is malformed or does not match the job."""
+    """A serialized training state or checkpoint is malformed, or does not match the job's model."""
 
 
 @dataclass(slots=True)
 class TrainState:
-    """The state after `step` optimizer steps; `step` is also the index of the next one."""
+    """All that is needed to continue a training job. It is identical on every honest trainer and validator.
+
+    Attributes:
+        step: The number of optimizer steps so far, which is also the index of the next step.
+        parameters: The trainable weights, as one flat float32 vector.
+        optimizer: The optimizer with its running averages.
+        sampler_state: Which samples have been trained on, and by whom.
+    """
 
     step: int
     parameters: Vector
@@ -38,19 +49,20 @@ class TrainState:
 
     @classmethod
     def start(cls, spec: EngineSpec, model: Model) -> Self:
-        """Return the initial state, given a newly built `model`."""
+        """Return a job's training state before its first step, with a copy of the weights of a newly loaded `model`."""
         optimizer = optimizers.build(spec, model.program.shapes())
         return cls(0, model.vector(), optimizer, SamplerState())
 
     @classmethod
     def initial(cls, program: ProgramLayout) -> Self:
-        """Return the initial state, reading the weights from the program's files."""
+        """Return a job's training state before its first step, reading the initial weights from the program's files."""
         optimizer = optimizers.build(program.spec, program.shapes())
         return cls(0, program.read_parameters(), optimizer, SamplerState())
 
     def apply(self, gradient: Vector, sampler_state: SamplerState) -> None:
-        """Take one optimizer step with the aggregated `gradient`."""
+        """Advance the state in place by one optimizer step, given the mean `gradient` and the new `sampler_state`."""
         self.optimizer.update(self.step, self.parameters, gradient)
+        # A run that diverges has NaNs, whose bits differ between processors, and the state's digest covers them.
         for vector in self._vectors().values():
             canonicalize(vector)
         self.sampler_state = sampler_state
@@ -68,12 +80,22 @@ class TrainState:
         return save(self._vectors(), {_HEADER: self._header().decode()})
 
     def buffers(self) -> list[memoryview]:
-        """Return the consecutive parts of `to_bytes` without copying. They are valid until the next step."""
+        """Return the serialized state as a list of buffers to be written in order, without copying the weights.
+
+        The buffers share the state's memory, so they are valid only until the next step. Joined, they equal `to_bytes`.
+        """
         return buffers(self._vectors(), {_HEADER: self._header().decode()})
 
     @classmethod
     def from_bytes(cls, program: ProgramLayout, data: bytes | memoryview) -> Self:
-        """Deserialize the output of `to_bytes` and validate it against the program. The result may alias `data`."""
+        """Parse a training state that `to_bytes` has serialized, which may be untrusted.
+
+        The result may share `data`'s memory.
+
+        Raises:
+            InvalidStateError: The data is malformed, or does not have the vectors that the job's model and optimizer
+                need.
+        """
         size = program.spec.parameters
         optimizer = optimizers.build(program.spec, program.shapes())
         try:
@@ -99,18 +121,26 @@ class TrainState:
 
 
 def max_state_bytes(spec: EngineSpec) -> int:
-    """Return an upper bound on the size of a job's serialized state."""
+    """Return an upper bound on the size of a job's serialized training state, with which a download can be limited."""
     return 4 * STATE_VECTORS * spec.parameters + _MAX_HEADER_BYTES
 
 
 def checkpoint_buffers(program: ProgramLayout, parameters: Vector, step: int) -> list[memoryview]:
-    """Return the consecutive parts of a safetensors file with the weights after `step` steps, without copying."""
+    """Return a checkpoint file, in safetensors format, as a list of buffers to be written in order.
+
+    The file holds the trainable `parameters` after `step` steps under their own names, and the job's spec as metadata.
+    The buffers share the memory of `parameters`.
+    """
     metadata = json.dumps({"spec": program.spec.to_dict(), "step": step}, sort_keys=True)
     return buffers(program.unflatten(parameters), {"hydra": metadata})
 
 
 def read_checkpoint(program: ProgramLayout, data: bytes) -> Vector:
-    """Return the flat parameters in a file from `checkpoint_buffers`. Raises InvalidStateError for any other file."""
+    """Parse an untrusted checkpoint file of a job, and return its trainable weights as one flat vector.
+
+    Raises:
+        InvalidStateError: The file is malformed, or its tensors do not have the names and shapes of the job's model.
+    """
     shapes = program.shapes()
     # No other thread runs while the header is parsed. Escapes lengthen the spec and the names in it.
     max_header_bytes = 3 * MAX_SPEC_BYTES + sum(12 * len(name) + 256 for name in shapes)

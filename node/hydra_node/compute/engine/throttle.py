@@ -1,4 +1,4 @@
-"""The CPU limit: pauses that keep a computation at a fraction of each thread's core."""
+"""Enforce a volunteer's CPU limit, by pausing a computation so that each thread uses only a fraction of its core."""
 
 import time
 from collections.abc import Callable
@@ -11,10 +11,10 @@ MAX_CREDIT_SECONDS = 1.0  # so that a computation which was held up does not cat
 
 @dataclass
 class Throttle:
-    """Says how long to pause between the parts of a computation. Create it with `start`.
+    """Computes the pauses that keep a computation within a CPU limit. Create it with `start`.
 
-    Any time without the CPU counts as a pause. A busy machine therefore does not slow a trainer twice, and the
-    throttle of a whole step adds nothing to the pauses that its sandbox has already made.
+    Any time without the CPU counts as a pause. A busy machine therefore does not slow a trainer twice, and the throttle
+    of a whole step adds nothing to the pauses that its sandbox has already made.
 
     Attributes:
         limit: The fraction of the time to compute, in (0, 1].
@@ -30,11 +30,18 @@ class Throttle:
 
     @classmethod
     def start(cls, limit: float, cpu_clock: Callable[[], float]) -> Self:
-        """Return a throttle for a computation that begins now."""
+        """Return a throttle for a computation that begins now, and that may use the CPU for `limit` of the time.
+
+        `cpu_clock` returns the CPU seconds that the computation has used per thread.
+        """
         return cls(limit, cpu_clock, cpu_clock(), time.perf_counter())
 
     def pause_seconds(self, *, is_last: bool = False) -> float:
-        """Return how long to pause now. Short pauses are saved up, unless the part before `is_last`."""
+        """Return the seconds that the computation must now sleep to stay within its CPU limit.
+
+        A very short pause is postponed and returned as zero, unless `is_last` says that the computation has just
+        finished.
+        """
         if self.limit == 1:
             return 0.0
         now = time.perf_counter()

@@ -1,4 +1,7 @@
-"""A trainer's part in each step of a paid job. The all-reduce calls `plan`, `contribute` and `apply` in turn."""
+"""A trainer's work in each step of a paid job: it plans the step, computes its gradient, and applies the sum.
+
+The all-reduce calls `plan`, `contribute` and `apply` of a `TrainingWorkload` in turn.
+"""
 
 import asyncio
 import statistics
@@ -36,7 +39,10 @@ _T = TypeVar("_T")
 
 
 class ComputeTiming(NamedTuple):
-    """A computation's start and end in Unix time, and its CPU seconds per thread, without pauses and other load."""
+    """When a trainer computed one step's gradient, in Unix time, and the `cpu` seconds per thread that this took.
+
+    The CPU time excludes pauses and the time that other programs had the processor.
+    """
 
     started: float
     ended: float
@@ -45,11 +51,19 @@ class ComputeTiming(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class StepReport:
-    """This member's report of a committed step.
+    """What one trainer reports to its user after a training step has been committed and applied.
 
-    `loss` is its local batch's, or None without one. `shares` maps peers to local batch sizes, and `contributors` are
-    the peers that delivered. `credited` is this member's cumulative sample count, and `seconds` the time since the
-    previous step. `timing` is that of the local batch.
+    Attributes:
+        step: The index of the step.
+        loss: The loss on this trainer's own samples, or None if it computed none.
+        me: This trainer's peer ID.
+        shares: The number of samples that were assigned to each peer.
+        contributors: The peers whose gradients were included.
+        samples: The number of samples in the included gradients.
+        credited: The number of samples that this trainer has contributed to the whole job so far.
+        seconds: The time since the previous step was applied.
+        digest: The digest of the training state after the step.
+        timing: When this trainer computed its gradient, or None if it computed none.
     """
 
     step: int
@@ -65,18 +79,20 @@ class StepReport:
 
 
 RemoteGradient = Callable[[int, Model, Samples], Gradient]
+"""A function that computes a gradient with the help of other devices, given the step, the model and the samples."""
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerOptions:
-    """Resource limits and device of a worker.
+    """The device on which a trainer computes gradients, and the limits on what it may use of its machine.
 
     Attributes:
-        cpu_limit: Fraction of each thread's core to use, in (0, 1]; enforced by pausing between micro-batches.
+        cpu_limit: The fraction of each thread's core to use, in (0, 1]. It is enforced by pausing between
+            micro-batches.
         device: Where gradients are computed: "cpu" or "opencl:N".
-        memory_limit: Maximum resident memory in bytes, including the sandbox; a larger job is refused.
-        threads: CPU threads that compute gradients.
-        remote: Computes a step's gradient with the help of other devices, given the step, the model and the samples.
+        memory_limit: The maximum resident memory in bytes, including the sandbox. A larger job is refused.
+        threads: The CPU threads that compute gradients.
+        remote: Computes a step's gradient with the help of other devices, such as browsers.
     """
 
     cpu_limit: float = 1.0
@@ -93,15 +109,22 @@ class WorkerOptions:
 
 
 class TrainingWorkload:
-    """`Workload` that trains a new `model` on `samples`. It is a context manager, since it owns a worker thread.
+    """One trainer's side of a paid job: computes gradients for the all-reduce, and applies the steps that it commits.
 
-    Gradients and optimizer steps run in that thread, to keep the event loop responsive. `observer` receives a report
-    of each committed step on the event loop, so it must not block.
+    It implements the all-reduce's `Workload`. Use it as a context manager, since it owns the thread in which gradients
+    and optimizer steps run, to keep the event loop responsive.
+
+    Args:
+        model: A newly loaded model, with the job's initial weights.
+        samples: The job's training split.
+        me: This trainer's peer ID.
+        options: The device and the resource limits.
+        observer: Receives a report of each committed step on the event loop, so it must not block.
 
     Attributes:
-        training: The current state.
-        swarm: The ID of the swarm that it works for, which its execution hashes cover.
-        omitted: The samples that it has computed for steps that were committed without them.
+        training: The current training state.
+        swarm: The ID of the group of trainers that it works in, which its proofs of work (execution hashes) cover.
+        omitted: The number of samples that it has computed for steps that were committed without them.
         on_applied: Called in the worker thread with each committed step and the state after it.
     """
 
@@ -147,20 +170,24 @@ class TrainingWorkload:
         self._thread.shutdown(wait=True, cancel_futures=True)
 
     def stop_computing(self) -> None:
-        """Cancel the current gradient after its micro-batch, and all later ones. Steps can still be applied."""
+        """Cancel the gradient that is being computed, after its current micro-batch, and all later gradients.
+
+        Committed steps can still be applied afterwards.
+        """
         self._closed.set()
 
     @property
     def constraints(self) -> SamplerPlanValidator:
+        """The checks for the next step: the length of its vectors, and that it assigns only pending samples."""
         return SamplerPlanValidator(len(self.training.parameters), self.training.sampler_state, self.spec.global_batch)
 
     def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
-        """Partition the next global batch using the spec's policy and the members' telemetry."""
+        """Divide the next step's samples among the `members`, by the job's batch policy and their timing reports."""
         self._expect(step)
         return self._planner.plan(self.training.sampler_state, members, telemetry)
 
     async def fetch(self, ranges: Ranges) -> None:
-        """Read the samples at `ranges` once, so that a source that downloads them has them ready for `contribute`.
+        """Download the samples at the positions `ranges` in advance, so that `contribute` finds them on disk.
 
         The time is reported as overhead, so a slow download does not count as slow computation.
         """
@@ -170,10 +197,10 @@ class TrainingWorkload:
         self._fetch_seconds = time.perf_counter() - started
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
-        """Compute this trainer's contribution for the samples at `ranges`, and what it signs along with it.
+        """Compute the quantized gradient for the samples at `ranges`, with its loss, proof of work and timing.
 
         Raises:
-            InvalidPlanError: The samples are not pending, so the work would not be paid.
+            InvalidPlanError: The samples are not waiting to be trained on, so the work would not be paid.
         """
         self._expect(step)
         sampler_state = self.training.sampler_state
@@ -194,9 +221,11 @@ class TrainingWorkload:
         return Contribution(computed.vector, count, telemetry, attachment(computed, self.swarm, step, self._me))
 
     def gradient(self, model: Model, samples: Samples, step: int) -> Gradient:
-        """Compute the contribution of a local batch in the worker thread. `model` holds the parameters before `step`.
+        """Compute the gradient of this trainer's samples in the worker thread.
 
-        A subclass may compute it elsewhere, but validators slash any result that differs in one bit.
+        `model` holds the parameters before `step`.
+
+        A subclass may compute it elsewhere, but validators confiscate stake for any result that differs in one bit.
         """
         remote = self._options.remote
         if remote is None:
@@ -215,7 +244,7 @@ class TrainingWorkload:
         return Telemetry(work, spent - overhead, overhead_seconds=self._apply_seconds + self._fetch_seconds + overhead)
 
     async def apply(self, committed: CommittedStep) -> bytes:
-        """Apply a committed step, and return the new state digest."""
+        """Take the optimizer step for a committed step's aggregated gradient, and return the new state's digest."""
         self._expect(committed.step)
         applying = asyncio.create_task(self._apply_and_report(committed))
         try:
@@ -237,18 +266,25 @@ class TrainingWorkload:
         return digest
 
     async def state(self) -> tuple[int, memoryview]:
-        """Return the next step and the serialized state, without waiting for a running gradient computation."""
+        """Return the number of the next step and the serialized training state, for a peer that is catching up.
+
+        It does not wait for a gradient that is being computed.
+        """
         return await asyncio.to_thread(self._copy)
 
     async def restore(self, step: int, state: memoryview) -> bytes:
-        """Load a state saved before `step` and return its digest; raise InvalidStateError for any other state."""
+        """Replace the training state with a serialized one that a peer has sent, and return the new state's digest.
+
+        Raises:
+            InvalidStateError: The data is malformed, or is not the state just before `step`.
+        """
         restored = await self._in_thread(lambda: TrainState.from_bytes(self.program, state))
         if restored.step != step:
             raise InvalidStateError(f"received a state for step {restored.step}", expected=f"step {step}")
         return await self.resume(restored)
 
     async def resume(self, state: TrainState) -> bytes:
-        """Continue from `state`, which may precede the current one, and return its digest."""
+        """Replace the training state with `state`, which may be earlier than the current one, and return its digest."""
 
         def replace() -> bytes:
             self.training = state

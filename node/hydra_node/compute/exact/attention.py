@@ -37,7 +37,10 @@ def chunked_attention(  # noqa: PLR0917  # the arguments of torch's function
     scale: float | None = None,
     enable_gqa: bool = False,
 ) -> Tensor:
-    """Compute `scaled_dot_product_attention`, whose arguments follow `evaluate`.
+    """Trace torch's `scaled_dot_product_attention` in a form that needs less time and memory for long sequences.
+
+    Long sequences are processed in chunks of queries, which skip the keys that a constant mask hides. Short ones, and
+    attention with dropout, use torch's own function. All arguments after the first are those of that function.
 
     Args:
         evaluate: Returns the content of a traced tensor, or None if it depends on the data or the weights.
@@ -77,7 +80,7 @@ def chunked_attention(  # noqa: PLR0917  # the arguments of torch's function
 
 
 def _visible(evaluate: Callable[[Tensor], Array | None], mask: Tensor | None, queries: int, keys: int) -> Array | None:
-    """Return whether any sample or head lets each query see each key, or None if no score is known to be masked."""
+    """Return whether any sample or attention head lets each query see each key, or None if no score is masked."""
     content = None if mask is None else evaluate(mask)
     if content is None:
         return None
@@ -114,6 +117,7 @@ class _Attention(torch.autograd.Function):
     def forward(context: Any, scores: Tensor, value: Tensor) -> Tensor:
         peak = scores.amax(dim=-1, keepdim=True)
         is_blind = peak == -math.inf
+        # For a query that sees no key, subtracting the peak would compute -inf - -inf, which is NaN.
         weights = (scores - torch.where(is_blind, 0.0, peak)).exp()
         normalizer = torch.where(is_blind, 0.0, 1 / weights.sum(dim=-1, keepdim=True))
         result = weights @ value * normalizer

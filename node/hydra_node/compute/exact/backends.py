@@ -10,14 +10,16 @@ from hydra_node.compute.exact.weights import Encoding, Frozen
 def executor(
     frozen: Mapping[str, Frozen], device: str = CPU, threads: int = 1, *, cache_weights: bool = True
 ) -> Executor:
-    """Create an executor, and trust its device. `devices.tested_executor` does not.
+    """Create an executor that runs graphs on a device, without testing that the device computes correctly.
+
+    Use `devices.tested_executor` wherever stake depends on the result.
 
     Args:
-        frozen: The inputs that never change.
+        frozen: The inputs that never change, such as a base model's weights.
         device: `CPU`, `REFERENCE`, or an OpenCL device such as "opencl:0".
-        threads: The number of threads that the fused kernels use.
-        cache_weights: Whether they keep the frozen operands of products in quantized form, which takes about 4 bytes
-            for each element. Otherwise those are quantized for each product, which takes longer.
+        threads: The number of threads that the CPU's kernels use.
+        cache_weights: Whether the CPU's kernels keep the frozen operands of matrix products in quantized form, which
+            takes about 4 bytes for each element. Otherwise those are quantized for each product, which takes longer.
 
     Raises:
         DeviceError: The OpenCL device does not exist, or cannot compile the kernels.
@@ -37,11 +39,13 @@ def executor(
 
 
 def memory_bytes(graphs: Iterable[Graph], encodings: Mapping[str, Encoding], *, cache_weights: bool = True) -> int:
-    """Count, without running anything, what a CPU executor allocates for `graphs` besides inputs and totals.
+    """Return the bytes that a CPU executor allocates to run `graphs`, apart from their inputs and outputs.
+
+    Nothing is run.
 
     Args:
         graphs: The graphs that one executor runs.
-        encodings: The encoding of each frozen input.
+        encodings: How each of the executor's frozen inputs is stored, by name.
         cache_weights: Whether the executor keeps frozen operands in quantized form.
     """
     from hydra_node.compute.exact.fused import planner

@@ -21,11 +21,14 @@ _CACHED_SHAPES = 1024  # the layers of a model repeat the same few, thousands of
 
 
 class UnsupportedOperatorError(UnsupportedModelError):
-    """A model does something that a graph cannot express."""
+    """A model cannot be traced into a graph, such as when it uses an unsupported operator or branches on its data."""
 
 
 class ValueKind(enum.IntEnum):
-    """The type of a value. An operation on mixed kinds promotes them to the highest."""
+    """Whether a traced tensor holds booleans, integers or floats.
+
+    An operation on mixed kinds promotes them to the highest.
+    """
 
     BOOL = 0
     INT = 1
@@ -38,7 +41,7 @@ class ValueKind(enum.IntEnum):
 
 
 def kind_of(operand: Operand) -> ValueKind:
-    """Return the kind of a value or a Python number."""
+    """Return whether a traced tensor or a Python number is a boolean, an integer or a float."""
     if isinstance(operand, Value):
         return operand.kind
     if isinstance(operand, bool):
@@ -57,11 +60,11 @@ def _dense_strides(shape: Shape) -> tuple[int, ...]:
 
 
 class Builder:
-    """The nodes of a graph under construction.
+    """Collects the nodes of a computation graph while it is being written. `finish` returns the graph.
 
     Attributes:
         nodes: All nodes so far, including those that no output will need.
-        constants: The tables that `table` has turned into inputs, by name.
+        constants: The constant arrays that `table` has turned into inputs of the graph, by name.
     """
 
     def __init__(self) -> None:
@@ -72,7 +75,11 @@ class Builder:
     def add(
         self, operator: Operator, kind: ValueKind, shape: Shape, *operands: Value, name: str = "", value: int = 0
     ) -> Value:
-        """Append a node and return its result."""
+        """Add a node that applies `operator` to the `operands`, and return its result of the given `kind` and `shape`.
+
+        `name` and `value` are those of `Node`. An equal earlier node is reused, unless it computes floats from
+        operands.
+        """
         if 0 in shape:
             return self.constant(0, kind).expand(shape)  # never read, because no element depends on it
         node = Node(operator, kind.dtype, shape, tuple(operand.view for operand in operands), name, value)
@@ -86,11 +93,18 @@ class Builder:
         return Value(self, View(index, shape, _dense_strides(shape), 0), kind)
 
     def input(self, name: str, kind: ValueKind, shape: Shape) -> Value:
-        """Return an array that is passed by name when the graph runs."""
+        """Declare an input of the graph, and return it as a traced tensor.
+
+        Its array is passed by `name` when the graph runs.
+        """
         return self.add(Operator.INPUT, kind, shape, name=name)
 
     def constant(self, number: float, kind: ValueKind | None = None) -> Value:
-        """Return a scalar. The extremes of int64, which stand for infinity, become those of int32."""
+        """Return a number as a scalar constant of the graph, by default of the number's own kind.
+
+        Models use the extremes of int64 to stand for infinity, so those become the extremes of int32. Any other integer
+        beyond 32 bits raises UnsupportedOperatorError.
+        """
         if kind is None:
             kind = kind_of(number)
         if kind is ValueKind.FLOAT:
@@ -105,7 +119,11 @@ class Builder:
         return self.add(Operator.CONSTANT, kind, (), value=bits)
 
     def table(self, array: Array, kind: ValueKind) -> Value:
-        """Return a constant array. It becomes an input that is named after its content."""
+        """Return a constant array as a traced tensor.
+
+        A graph holds no arrays, so the array is added to `constants`, as an input that is named after a hash of its
+        content.
+        """
         if array.size <= 1:
             return self.constant(array.sum().item(), kind).expand(array.shape)
         stored = np.array(array, kind.dtype.value, order="C")
@@ -115,11 +133,14 @@ class Builder:
         return self.input(name, kind, stored.shape)
 
     def range(self, length: int, trailing_axes: int = 0) -> Value:
-        """Return the integers below `length`, followed by axes of length 1 for broadcasting."""
+        """Return the integers 0 to `length` - 1 as a traced tensor.
+
+        It has `trailing_axes` further axes of length 1, for broadcasting.
+        """
         return self.add(Operator.RANGE, ValueKind.INT, (length,)).reshape((length,) + (1,) * trailing_axes)
 
     def finish(self, outputs: Mapping[str, Value]) -> Graph:
-        """Return the graph of the nodes that `outputs` depend on."""
+        """Return the validated graph that computes the named `outputs`, without the nodes that they do not need."""
         needed = {value.view.node for value in outputs.values()}
         for index in range(len(self.nodes) - 1, -1, -1):
             if index in needed:
@@ -136,7 +157,10 @@ class Builder:
 
 @dataclass(frozen=True, eq=False, slots=True)
 class Value:
-    """A tensor that a graph will compute. Operators broadcast and promote as in torch. Axes may be negative."""
+    """A tensor in a graph under construction. Operations on it add nodes to the graph instead of computing anything.
+
+    Operators broadcast and promote types as in torch, and axes may be negative.
+    """
 
     builder: Builder
     view: View
@@ -153,11 +177,14 @@ class Value:
         return len(self.view.shape)
 
     def axis(self, axis: int) -> int:
-        """Return an axis as a non-negative number."""
+        """Convert the number of an axis, which may count from the end if negative, to its non-negative index."""
         return axis % max(1, self.rank)
 
     def strided(self, shape: Sequence[int], strides: Sequence[int], offset: int = 0) -> Value:
-        """Return another view of the same node, `offset` elements further on."""
+        """Return a view of the same elements with another shape and strides, like `torch.as_strided`.
+
+        `offset` counts elements from the start of this view.
+        """
         canonical = _canonical_strides(tuple(shape), tuple(strides))
         return Value(self.builder, View(self.view.node, tuple(shape), canonical, self.view.offset + offset), self.kind)
 
@@ -166,11 +193,11 @@ class Value:
         return self.strided([self.shape[axis] for axis in axes], [self.view.strides[axis] for axis in axes])
 
     def unpermute(self, axes: Sequence[int]) -> Value:
-        """Undo `permute(axes)`."""
+        """Reorder the axes by the inverse of the permutation `axes`, which undoes `permute(axes)`."""
         return self.permute([axes.index(axis) for axis in range(self.rank)])
 
     def move(self, source: int, destination: int) -> Value:
-        """Move one axis, keeping the order of the others."""
+        """Move the axis `source` to the position `destination`, keeping the others in order, like `torch.movedim`."""
         axes = list(range(self.rank))
         axes.insert(self.axis(destination), axes.pop(source))
         return self.permute(axes)
@@ -185,7 +212,7 @@ class Value:
         return self.strided(shape, (0,) * added + self.view.strides)
 
     def narrow(self, axis: int, start: int, length: int, step: int = 1) -> Value:
-        """Keep `length` positions of an axis, from `start`."""
+        """Return a slice along one axis: `length` positions that begin at `start` and lie `step` apart."""
         shape, strides = list(self.shape), list(self.view.strides)
         offset = start * strides[axis]
         shape[axis] = length
@@ -214,17 +241,17 @@ class Value:
         return self.strided(shape, strides)
 
     def contiguous(self) -> Value:
-        """Return the elements in row-major order without gaps."""
+        """Return the tensor with its elements stored in row-major order without gaps, copying them if necessary."""
         if self.view.runs() == [(self.view.size, 1)]:
             return self
         return self.builder.add(Operator.COPY, self.kind, self.shape, self)
 
     def memory_order(self, axes: Iterable[int]) -> list[int]:
-        """Sort axes from the outermost in memory to the innermost."""
+        """Return the given `axes` sorted by this tensor's strides, from the outermost in memory to the innermost."""
         return sorted(axes, key=lambda axis: -self.view.strides[axis])
 
     def to(self, kind: ValueKind) -> Value:
-        """Convert to another kind. Floats are rounded towards zero."""
+        """Convert the tensor to booleans, integers or floats. Floats become integers by rounding towards zero."""
         if kind is self.kind:
             return self
         if kind is ValueKind.BOOL:
@@ -236,15 +263,18 @@ class Value:
         return Value(self.builder, self.view, kind)
 
     def apply(self, function: Operator) -> Value:
-        """Apply a function of one float, such as `Operator.EXP`."""
+        """Apply a unary float operator, such as `Operator.EXP`, to each element.
+
+        Integers are converted to floats first.
+        """
         return elementwise(function, ValueKind.FLOAT, self.to(ValueKind.FLOAT))
 
     def sum(self, axes: Iterable[int]) -> Value:
-        """Add over `axes`, which remain with length 1."""
+        """Return the sum over `axes`, which remain in the result with length 1."""
         return _reduce(Operator.SUM, self.to(max(self.kind, ValueKind.INT)), axes)
 
     def max(self, axes: Iterable[int]) -> Value:
-        """Take the largest element over `axes`, which remain with length 1."""
+        """Return the maximum over `axes`, which remain in the result with length 1."""
         return _reduce(Operator.MAX, self, axes)
 
     def __add__(self, other: Operand) -> Value:
@@ -262,6 +292,7 @@ class Value:
         return binary(Operator.SUBTRACT, other, self)
 
     def __mul__(self, other: Operand) -> Value:
+        # Multiplying by one is skipped only if it would not promote the type, as it does for an integer times 1.0.
         if other == 1 and kind_of(other) <= self.kind:
             return self
         return binary(Operator.MULTIPLY, self, other)
@@ -316,14 +347,20 @@ Operand = Value | float
 
 
 def promote(*operands: Operand, builder: Builder | None = None) -> list[Value]:
-    """Convert values and Python numbers to their highest kind."""
+    """Convert traced tensors and Python numbers to tensors of one kind: the highest among boolean, integer and float.
+
+    `builder` is needed only if all operands are Python numbers.
+    """
     builder = builder or next(operand.builder for operand in operands if isinstance(operand, Value))
     kind = max(map(kind_of, operands))
     return [each.to(kind) if isinstance(each, Value) else builder.constant(each, kind) for each in operands]
 
 
 def elementwise(operator: Operator, kind: ValueKind, *operands: Value) -> Value:
-    """Apply an elementwise operator, storing the result in the memory order of its largest operand."""
+    """Add a node that applies an elementwise `operator` to broadcast `operands`, and return its result.
+
+    The result is stored in the memory order of the operand that is broadcast least, so that it can be read in order.
+    """
     shape = np.broadcast_shapes(*(operand.shape for operand in operands))
     expanded = [operand.expand(shape) for operand in operands]
     # An axis along which no operand varies is computed once and broadcast.
@@ -338,18 +375,18 @@ def elementwise(operator: Operator, kind: ValueKind, *operands: Value) -> Value:
 
 
 def binary(operator: Operator, left: Operand, right: Operand) -> Value:
-    """Apply an operator whose result has the kind of its operands."""
+    """Apply an elementwise operator, such as `Operator.ADD`, to two traced tensors or numbers, with type promotion."""
     operands = promote(left, right)
     return elementwise(operator, operands[0].kind, *operands)
 
 
 def equal(left: Operand, right: Operand) -> Value:
-    """Compare for equality."""
+    """Return a traced boolean tensor that says where `left` equals `right`, with broadcasting."""
     return elementwise(Operator.EQUAL, ValueKind.BOOL, *promote(left, right))
 
 
 def where(condition: Value, chosen: Operand, otherwise: Operand) -> Value:
-    """Select `chosen` where `condition` holds."""
+    """Return a traced tensor with the elements of `chosen` where `condition` holds, and of `otherwise` elsewhere."""
     options = promote(chosen, otherwise, builder=condition.builder)
     return elementwise(Operator.WHERE, options[0].kind, condition.to(ValueKind.BOOL), *options)
 
@@ -371,7 +408,10 @@ def _reduce(operator: Operator, values: Value, axes: Iterable[int]) -> Value:
 
 
 def matmul(left: Value, right: Value) -> Value:
-    """Return the dot products (batch, m, n) of the rows of `left` (batch, m, k) and `right` (batch, n, k)."""
+    """Add a batched matrix product to the graph: `left` (batch, m, k) times the transpose of `right` (batch, n, k).
+
+    The result has the shape (batch, m, n). Raises UnsupportedOperatorError unless both operands hold floats.
+    """
     if left.shape[::2] != right.shape[::2]:
         shapes = [list(each.shape[1:] if each.shape[0] == 1 else each.shape) for each in (left, right.move(1, 2))]
         raise ValueError(f"matrices of the shapes {shapes[0]} and {shapes[1]} cannot be multiplied")
@@ -399,7 +439,7 @@ def _factor_out(operand: Value, product_size: int) -> tuple[Value, Operand]:
 
 
 def concat(parts: Sequence[Value], axis: int) -> Value:
-    """Join values along an axis. Empty ones are skipped."""
+    """Concatenate traced tensors along an axis, like `torch.cat`. Empty ones are skipped."""
     parts = [part for part in parts if part.shape != (0,)] or parts[:1]  # torch accepts these beside any shape
     if len(parts) > 1:
         parts = promote(*([part for part in parts if part.shape[axis]] or parts[:1]))
@@ -412,7 +452,10 @@ def concat(parts: Sequence[Value], axis: int) -> Value:
 
 
 def gather(table: Value, index: Value) -> Value:
-    """Look up `index` (...) on the first axis of `table` (n, ...). A row that does not exist is zero."""
+    """Look up rows of a traced `table` (n, ...) by an integer `index` of any shape, like an embedding.
+
+    The result has the shape of `index` followed by that of a row. An index that is out of range gives zeros.
+    """
     rows = table.reshape((table.shape[0], -1))
     flat = index.reshape((-1,))
     result = table.builder.add(Operator.GATHER, table.kind, (flat.shape[0], rows.shape[1]), rows, flat)
@@ -420,7 +463,10 @@ def gather(table: Value, index: Value) -> Value:
 
 
 def scatter_add(rows: Value, index: Value, length: int) -> Value:
-    """Undo `gather`: add up `rows` in a table of `length` rows. Rows without a target are dropped."""
+    """Add each of the traced `rows` to the row `index` of a new table of `length` rows of zeros, and return that table.
+
+    This is the gradient of `gather`. A row whose index is out of range is dropped.
+    """
     row_shape = rows.shape[index.rank :]
     width = math.prod(row_shape)
     operands = rows.reshape((-1, width)), index.reshape((-1,))

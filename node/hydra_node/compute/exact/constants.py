@@ -1,40 +1,55 @@
-"""The numbers that define the arithmetic. Each is rounded to float32 where it is used."""
+"""The constants that define exact arithmetic, which all executors share.
+
+Each is rounded to float32 where it is used.
+"""
 
 import math
 
 BLOCK = 64
-"""Terms of a sum or a dot product that are combined first, and that share a scale in a matrix product."""
+"""The number of consecutive terms that a sum combines first, and that share one scale in a matrix product."""
 LEVELS = 2047
-"""The largest quantized magnitude. It fits int16, and float16 and TF32 hold every integer up to it."""
+"""The largest magnitude of the integers to which a matrix product rounds its operands (12 bits with the sign).
+
+It fits int16, and float16 and TF32 hold every integer up to it.
+"""
 MIN_PEAK = float.fromhex("0x1p-100")
-"""Smaller blocks are quantized as if this were their largest element, so that their gain stays finite."""
+"""The smallest peak magnitude by which a block of a matrix is scaled for quantization, to keep the factor finite."""
 
 EXP_MIN = -87.0
-"""Below it, `exp` is zero rather than subnormal."""
+"""The argument below which `exp` returns zero, rather than a subnormal number."""
 EXP_MAX = 88.0
-"""Above it, `exp` is infinite."""
+"""The argument above which `exp` returns infinity."""
 LOG2_E = 1.4426950408889634
 LN2 = (0.693359375, -0.00021219444005469057)
-"""ln 2 as a sum. The first part is so short that its product with an exponent is exact (Cody and Waite 1980)."""
+"""ln 2 as the sum of two floats, with which `exp` and `log` reduce their arguments without losing precision.
+
+The first part has so few bits that its product with an exponent is exact (Cody and Waite 1980).
+"""
 EXP_SERIES = tuple(1 / math.factorial(power) for power in range(6, -1, -1))
 """The Taylor series of e^r, highest power first."""
 
 MIN_NORMAL = float.fromhex("0x1p-126")
 SUBNORMAL_SHIFT = 24
-"""`log` first multiplies a subnormal number by two to this power."""
+"""The power of two by which `log` first multiplies a subnormal number, to make it a normal one."""
 SQRT_HALF_BITS = 0x3F3504F3
 LOG_SERIES = tuple(2 / power for power in range(9, 0, -2))
 """The series of ln((1 + z) / (1 - z)) / z in z^2, highest power first."""
 
 INVERSE_PI = 0.3183098861837907
 PI = (3.140625, 0.0009670257568359375, 6.278329573009662e-07)
-"""Pi as a sum, like `LN2`."""
+"""Pi as the sum of three floats, with which `sin` and `cos` subtract multiples of pi without losing precision."""
 SIN_SERIES = tuple((-1) ** (power // 2) / math.factorial(power) for power in range(11, 0, -2))
 """The Taylor series of sin(r) / r in r^2, highest power first."""
 MAX_ANGLE = 1.625
-"""The limit on a reduced angle, which exceeds pi / 2 when the argument is too large to reduce accurately."""
+"""The limit to which `sin` and `cos` clamp an angle after subtracting the nearest multiple of pi.
+
+The angle exceeds pi / 2 only when the argument is too large to be reduced accurately.
+"""
 
 MAX_INT_AS_FLOAT = 2147483520.0
 """The largest float32 that int32 holds."""
 NAN_BITS = 0x7FC00000
-"""The only NaN that leaves a graph. IEEE 754 lets processors choose the bits of a computed one."""
+"""The bits to which every NaN in a graph's output is set.
+
+IEEE 754 lets processors choose the bits of a computed NaN.
+"""

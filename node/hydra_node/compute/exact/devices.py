@@ -1,7 +1,8 @@
-"""Decide where graphs run. A wrong bit costs stake, so the CPU is the default, the judge and the fallback.
+"""Choose the device that runs a job's graphs, and fall back to the CPU if a GPU fails or computes a wrong bit.
 
-An OpenCL device must pass the self-test. Its driver then compiles other kernels for every graph, which the self-test
-has not seen, so each graph's first run is repeated on the CPU and compared. That includes a job's first gradient.
+A wrong bit costs stake, so the CPU is the default, and its results decide. An OpenCL device must pass the self-test.
+Its driver then compiles other kernels for every graph, which the self-test has not seen, so each graph's first run is
+repeated on the CPU and compared. That includes a job's first gradient.
 """
 
 import functools
@@ -34,7 +35,9 @@ _caught: set[str] = set()
 
 
 def require(requested: str) -> None:
-    """Check a device's name and libraries, and test the CPU, on which any choice depends.
+    """Check that a device's name is valid and its libraries are installed, and run the CPU's arithmetic self-test.
+
+    The CPU is always tested, because it checks and replaces any other device. No OpenCL driver is loaded.
 
     Args:
         requested: "cpu", or an OpenCL device such as "opencl:0".
@@ -55,7 +58,9 @@ def require(requested: str) -> None:
 
 
 def require_present(requested: str) -> None:
-    """Check like `require`, and that this machine has the OpenCL device, if one is named. This loads the drivers.
+    """Check that a device such as "cpu" or "opencl:0" exists on this machine, in addition to the checks of `require`.
+
+    For an OpenCL device, this loads the drivers into this process.
 
     Raises:
         DeviceError: There is no such device.
@@ -68,12 +73,13 @@ def require_present(requested: str) -> None:
 def tested_executor(
     frozen: Mapping[str, Frozen], requested: str = CPU, threads: int = 1, *, cache_weights: bool = True
 ) -> Executor:
-    """Create an executor like `backends.executor`, but use an OpenCL device only for as long as it proves right.
+    """Create an executor for graphs on the `requested` device, which is used only while its results prove right.
 
-    Otherwise a warning is logged, and the CPU does the work. The executor never raises DeviceError.
+    If an OpenCL device fails its self-test or a later comparison, a warning is logged and the CPU does the work, so the
+    executor never raises DeviceError. The arguments are those of `backends.executor`.
 
     Raises:
-        HydraError: See `require`.
+        HydraError: The device's name is invalid, or the CPU fails its self-test; see `require`.
     """
     require(requested)
     create = functools.partial(executor, frozen, threads=threads, cache_weights=cache_weights)
@@ -88,12 +94,15 @@ def tested_executor(
 
 
 class GuardedExecutor(Executor):
-    """Runs graphs on a device until it fails or differs from the CPU, and from then on on the CPU.
+    """Runs graphs on a GPU until it fails or gives other bits than the CPU, and from then on runs them on the CPU.
+
+    The first run of each graph is done on both and compared.
 
     Args:
         frozen: The inputs that never change.
-        preferred: The executor on the device.
-        create_cpu: Creates the CPU executor on demand. One that was kept beside the device's would waste its arena.
+        preferred: The executor on the GPU.
+        create_cpu: Creates the CPU executor on demand. One that was kept beside the GPU's would waste its working
+            memory.
     """
 
     def __init__(self, frozen: Mapping[str, Frozen], preferred: Executor, create_cpu: Callable[[], Executor]) -> None:
@@ -123,6 +132,7 @@ class GuardedExecutor(Executor):
     def _compare(self, graph: Graph, inputs: Mapping[str, Array], totals: Mapping[str, Array]) -> None:
         """Do the work of `accumulate` on both executors. Change the totals only if the device passes."""
         cpu = self._create_cpu()
+        # Both executors add to copies, or a wrong result of the device would already be in the totals.
         sums = {name: totals[name].copy() for name in graph.outputs}
         self._current.accumulate(graph, inputs, sums)
         computed = _digests(sums)
@@ -159,7 +169,10 @@ def fault_of(name: str) -> str:
 
 @functools.cache
 def speed(device: str, clock: Callable[[], float] = time.perf_counter) -> float:
-    """Return the multiply-adds per second of `clock` in a product of 1,024 x 1,024 matrices. A CPU uses one thread."""
+    """Benchmark a device, and return its multiply-adds per second in an exact product of 1,024 x 1,024 matrices.
+
+    A CPU uses one thread. `clock` measures the seconds. The result is cached for the life of the process.
+    """
     builder = Builder()
     shape = (1, _BENCHMARK_LENGTH, _BENCHMARK_LENGTH)
     matrix = builder.input("matrix", ValueKind.FLOAT, shape)

@@ -1,4 +1,7 @@
-"""Run graphs. Every executor gives the same bits: they differ only in speed and in the device that they use."""
+"""The interface for running graphs.
+
+All executors give the same bits, and differ only in their speed and their device.
+"""
 
 import abc
 import sys
@@ -13,23 +16,27 @@ from hydra_node.compute.exact.weights import CompactWeight, Frozen
 from hydra_node.errors import HydraError
 
 CPU = "cpu"
-"""The device name that selects the fused kernels."""
+"""The device name that selects the fast executor for CPUs, which runs compiled kernels."""
 REFERENCE = "reference"
-"""The device name that selects the reference implementation, which runs on the CPU too."""
+"""The device name that selects the slow reference executor, which defines the results with plain torch on the CPU."""
 
 cancellation_check = ContextVar[Callable[[], object]]("cancellation_check", default=lambda: None)
-"""Called before each run of a graph in this thread, and on the CPU about once a second during a long one.
+"""A function that executors call before each run of a graph, and on the CPU about once a second during a long run.
 
-It may pause, or raise `concurrent.futures.CancelledError`, which leaves the totals partly added to.
+Set it to throttle or cancel the computations of the current thread. It may sleep, or raise
+`concurrent.futures.CancelledError`, which leaves the output arrays partly updated.
 """
 
 
 class DeviceError(HydraError):
-    """An OpenCL device cannot do the work. The totals are as they were, so the CPU can do it instead."""
+    """An OpenCL device is missing, has failed, or cannot run a graph.
+
+    No output has changed, so the CPU can run it instead.
+    """
 
 
 class GraphRun(NamedTuple):
-    """The arguments of one call of `Executor.accumulate`."""
+    """One pending run of a `graph`: its `inputs`, and the arrays (`totals`) to which its outputs are to be added."""
 
     graph: Graph
     inputs: Mapping[str, Array]
@@ -37,7 +44,9 @@ class GraphRun(NamedTuple):
 
 
 class Executor(abc.ABC):
-    """Runs the graphs of one model. It is not thread-safe. Create it with `backends.executor`.
+    """Runs the computation graphs of one model, whose frozen weights it holds. It is not thread-safe.
+
+    Create it with `backends.executor` or `devices.tested_executor`.
 
     Attributes:
         device: The name of the device on which the next graph will run.
@@ -66,6 +75,8 @@ class Executor(abc.ABC):
         for name in graph.outputs:
             if not totals[name].flags.writeable:
                 raise HydraError(f"the array for {name!r} is read-only")
+        # Loading some libraries switches the processor to flushing subnormals, at any time. So this is checked for each
+        # run.
         if sys.float_info.min / 2 == 0:
             raise HydraError(
                 "this thread flushes subnormal numbers to zero, so its results would differ from other machines'",
@@ -75,15 +86,19 @@ class Executor(abc.ABC):
         self._accumulate(graph, arrays, totals)
 
     def accumulate_each(self, runs: Sequence[GraphRun], spare_bytes: int) -> None:
-        """Call `accumulate` for several runs that share no totals, in any order and perhaps at the same time.
+        """Run several graphs and add their outputs to their own `totals`, in any order and perhaps in parallel threads.
 
-        `spare_bytes` is the memory that this may take beyond what the largest run needs alone.
+        No two of the `runs` may share an output array. `spare_bytes` is the memory that running them in parallel may
+        take beyond what the largest run needs alone.
         """
         for run in runs:
             self.accumulate(*run)
 
     def run(self, graph: Graph, inputs: Mapping[str, Array]) -> dict[str, Array]:
-        """Return a graph's outputs, added to zeros. See `accumulate`."""
+        """Run a graph on its non-frozen `inputs`, and return its outputs by name in new arrays.
+
+        See `accumulate` for errors.
+        """
         totals = zero_totals(graph)
         self.accumulate(graph, inputs, totals)
         return totals

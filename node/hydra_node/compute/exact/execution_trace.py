@@ -12,12 +12,17 @@ from hydra_node.compute.exact.builder import Builder, Value, ValueKind, concat
 from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View, contiguous_strides
 
 TRACE_SIZE = 8
+"""The number of float32 values in the execution trace, which proves that a gradient was computed and not copied."""
 
 _SUMS = (Operator.SUM, Operator.MATMUL, Operator.SCATTER_ADD)
 
 
 def with_trace(graph: Graph) -> Graph:
-    """Give a graph from `trace_gradient` the further output "trace" (TRACE_SIZE,). No other output changes."""
+    """Return a gradient graph with the further output "trace": a few numbers that prove that the graph was really run.
+
+    The trace has the shape (TRACE_SIZE,), and holds the magnitudes of intermediate results that the gradient does not
+    reveal. No other output changes. `graph` must come from `trace_gradient`.
+    """
     terms = _summed_terms(graph)
     places = [terms[slot * (len(terms) - 1) // (TRACE_SIZE - 1)] for slot in range(TRACE_SIZE)]
 

@@ -21,6 +21,7 @@ VERSION = 1
 """The version of the arithmetic. It changes whenever any operator may give different bits."""
 
 MAX_BYTES = 1 << 25
+"""The largest size of one serialized graph."""
 MAX_NODES = 1 << 17
 MAX_VIEWS = 1 << 19
 MAX_RANK = 8
@@ -37,18 +38,21 @@ Shape = tuple[int, ...]
 
 
 class InvalidGraphError(HydraError):
-    """A graph is malformed, too large or of another version."""
+    """A computation graph is malformed, too large, or made for another version of the exact arithmetic."""
 
 
 class DType(enum.StrEnum):
-    """The type of an element. Booleans are the integers 0 and 1."""
+    """The element type of a tensor in a graph: float32 or int32. Booleans are the integers 0 and 1."""
 
     FLOAT = "float32"
     INT = "int32"
 
 
 class Operator(enum.StrEnum):
-    """Everything that a graph can do."""
+    """The primitive operators of which every computation graph consists.
+
+    `reference` defines each one to the last bit.
+    """
 
     INPUT = "input"
     CONSTANT = "constant"
@@ -98,8 +102,9 @@ class TensorType(NamedTuple):
 
 
 class View(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """An operand: element `index` is element `offset + dot(index, strides)` of a node's result in row-major order.
+    """A strided view of the result of a graph's node, which is how a node reads an operand.
 
+    Element `index` of the view is element `offset + dot(index, strides)` of the result of `node`, in row-major order.
     Views express reshaping, transposing, slicing and broadcasting, so there are no operators for those.
     """
 
@@ -114,7 +119,10 @@ class View(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=T
         return math.prod(self.shape)
 
     def runs(self) -> list[tuple[int, int]]:
-        """Return the fewest axes, as (length, stride), that visit the same elements in the same order."""
+        """Merge the axes that are adjacent in memory, and return the (length, stride) of each, outermost first.
+
+        They visit the same elements in the same order as the view. A contiguous view gives `[(size, 1)]`.
+        """
         runs: list[tuple[int, int]] = []
         for length, stride in zip(self.shape, self.strides, strict=True):
             if length == 1:
@@ -131,15 +139,15 @@ class View(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=T
 
 
 class Node(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """One operator applied to views of earlier nodes.
+    """One step of a computation graph: an operator that is applied to views of the results of earlier nodes.
 
     Attributes:
-        operator: What it computes.
-        dtype: Element type of the result.
-        shape: Shape of the result.
-        operands: Its arguments.
-        name: The name of an input.
-        value: The 32 bits of a constant, as a signed integer, or the axis of a concatenation.
+        operator: What the node computes.
+        dtype: The element type of the result.
+        shape: The shape of the result.
+        operands: The operator's arguments.
+        name: For an input, its name.
+        value: For a constant, its 32 bits as a signed integer. For a concatenation, its axis.
     """
 
     operator: Operator
@@ -163,7 +171,10 @@ class _Document(msgspec.Struct, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, eq=False)
 class Graph:
-    """A valid computation. Create one with `checked`, with `from_bytes`, or by tracing."""
+    """A validated computation on tensors of fixed shapes: `nodes` in the order of execution, and named `outputs`.
+
+    A job ships graphs in place of model code. Create one with `checked`, with `from_bytes`, or by tracing.
+    """
 
     nodes: tuple[Node, ...]
     outputs: Mapping[str, View]
@@ -196,7 +207,7 @@ class Graph:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Self:
-        """Parse and check the output of `to_bytes`, which may come from anybody.
+        """Parse and validate a graph from untrusted JSON, as `to_bytes` writes it.
 
         Raises:
             InvalidGraphError: The data is not a valid graph of this version.
@@ -221,17 +232,17 @@ class Graph:
 
     @functools.cached_property
     def inputs(self) -> dict[str, TensorType]:
-        """The arrays that the graph reads, by name."""
+        """The type and shape of each array that the graph reads, by name."""
         return {node.name: TensorType(node.dtype, node.shape) for node in self.nodes if node.operator is Operator.INPUT}
 
     @functools.cached_property
     def output_types(self) -> dict[str, TensorType]:
-        """The arrays that the graph produces, by name."""
+        """The type and shape of each array that the graph produces, by name."""
         return {name: TensorType(self.nodes[view.node].dtype, view.shape) for name, view in self.outputs.items()}
 
     @functools.cached_property
     def operations(self) -> int:
-        """The work of one run in multiply-adds, with memory traffic converted to the same unit."""
+        """The estimated work of running the graph once, in multiply-adds, with memory traffic in the same unit."""
         written = sum(_VIEW_COST + 2 * _ELEMENT_COST * view.size for view in self.outputs.values())
         return written + sum(_count_operations(node) for node in self.nodes)
 
@@ -278,7 +289,7 @@ ELEMENTWISE: dict[Operator, _Signatures] = {
     Operator.XOR: _BITWISE,
     Operator.SHIFT_RIGHT: _BITWISE,
 }
-"""The operators whose operands all have the shape of their result, with the result type for each operand type."""
+"""The elementwise operators, each with the result type for every combination of operand types that it accepts."""
 
 
 def _is_valid_name(name: str) -> bool:
@@ -296,6 +307,8 @@ def _is_valid_view(view: View, nodes: Sequence[Node], reader: int) -> bool:
         return False
     if not all(0 <= step <= MAX_ELEMENTS for step in (view.offset, *view.strides)):
         return False
+    # The kernels check no bounds. Strides are never negative, so it is enough that the last element lies within the
+    # node.
     last = view.offset + sum((length - 1) * stride for length, stride in zip(view.shape, view.strides, strict=True))
     return last < nodes[view.node].size
 

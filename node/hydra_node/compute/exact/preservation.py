@@ -1,4 +1,4 @@
-"""Run a module without leaving a mark on it.
+"""Undo whatever running or tracing a torch module changes in that module.
 
 A forward pass may cache a tensor, switch a layer's mode or install a hook. After a trace, such a cache would hold a
 tensor without data. Undoing only part of a change is worse than undoing none: transformers installs its hooks and sets

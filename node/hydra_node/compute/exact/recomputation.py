@@ -28,7 +28,10 @@ class _ForwardPass(NamedTuple):
 
 
 def with_recomputation(graph: Graph) -> Graph:
-    """Return a graph with the same outputs as one from `trace_gradient`, which keeps as few activations as it can.
+    """Apply activation checkpointing to a gradient graph: return a graph with identical outputs that needs less memory.
+
+    The new graph computes most activations again during the backward pass instead of keeping them. `graph` must come
+    from `trace_gradient`, and is returned unchanged if nothing would be saved.
 
     Raises:
         InvalidGraphError: The result would have too many nodes.

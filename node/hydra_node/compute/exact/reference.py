@@ -22,17 +22,20 @@ _SLICE = 32  # BLOCK * LEVELS * (LEVELS + 1) / _SLICE stays below 2^24, the limi
 
 
 def maximum(left: Tensor, right: Tensor) -> Tensor:
-    """Return the larger value: NaN if either is NaN, and `right` for a tie between signed zeros."""
+    """Return the elementwise maximum: NaN if either operand is NaN, and `right` for a tie between signed zeros."""
     return torch.where((left > right) | (left != left), left, right)  # noqa: PLR0124
 
 
 def minimum(left: Tensor, right: Tensor) -> Tensor:
-    """Return the smaller value, with the same special cases as `maximum`."""
+    """Return the elementwise minimum: NaN if either operand is NaN, and `right` for a tie between signed zeros."""
     return torch.where((left < right) | (left != left), left, right)  # noqa: PLR0124
 
 
 def divide(left: Tensor, right: Tensor) -> Tensor:
-    """Divide floats, or integers rounding down. An integer divided by zero is zero, and overflow wraps around."""
+    """Divide elementwise.
+
+    Integer division rounds down, gives zero for a divisor of zero, and wraps around on overflow.
+    """
     if left.is_floating_point():
         return left / right
     quotient = torch.div(left.long(), torch.where(right == 0, 1, right).long(), rounding_mode="floor")
@@ -47,18 +50,21 @@ def sqrt(values: Tensor) -> Tensor:
 
 
 def to_int(values: Tensor) -> Tensor:
-    """Round towards zero. Values beyond int32 saturate, and NaN becomes zero."""
+    """Convert floats to int32 by rounding towards zero. Values beyond its range saturate, and NaN becomes zero."""
     numbers = torch.where(values.isnan(), 0.0, values)
     return numbers.clamp(-float(2**31), c.MAX_INT_AS_FLOAT).int()
 
 
 def shift_right(values: Tensor, count: Tensor) -> Tensor:
-    """Shift in zeros, by `count` modulo 32 bits."""
+    """Shift the bits of int32 values to the right by `count` modulo 32, filling in zeros (a logical shift)."""
     return ((values.long() & 0xFFFFFFFF) >> (count.long() & 31)).int()
 
 
 def exp(values: Tensor) -> Tensor:
-    """Return e^x as 2^n * e^r, where r is small enough for a short series."""
+    """Return e^x elementwise, with the same bits on every machine.
+
+    It is computed as 2^n * e^r, where r is small enough for a short Taylor series.
+    """
     clamped = values.clamp(c.EXP_MIN, c.EXP_MAX)
     exponent = (clamped * c.LOG2_E).round()
     remainder = clamped - exponent * c.LN2[0] - exponent * c.LN2[1]
@@ -69,7 +75,10 @@ def exp(values: Tensor) -> Tensor:
 
 
 def log(values: Tensor) -> Tensor:
-    """Return ln x as n * ln 2 + ln m, where m lies between the square roots of 1/2 and 2."""
+    """Return the natural logarithm elementwise, with the same bits on every machine.
+
+    It is computed as n * ln 2 + ln m, where m lies between the square roots of 1/2 and 2.
+    """
     subnormal = values < c.MIN_NORMAL
     normal = torch.where(subnormal, values * float(1 << c.SUBNORMAL_SHIFT), values)
     bits = normal.view(torch.int32) - c.SQRT_HALF_BITS
@@ -83,7 +92,10 @@ def log(values: Tensor) -> Tensor:
 
 
 def sine(values: Tensor, phase: float) -> Tensor:
-    """Return sin(x + phase * pi), by subtracting the nearest multiple of pi."""
+    """Return sin(x + phase * pi) elementwise, with the same bits on every machine.
+
+    A `phase` of 0.5 gives the cosine.
+    """
     half_turns = (values * c.INVERSE_PI + phase).round()
     multiple = half_turns - phase
     angle = values - multiple * c.PI[0] - multiple * c.PI[1] - multiple * c.PI[2]
@@ -101,7 +113,10 @@ def _polynomial(values: Tensor, coefficients: Sequence[float]) -> Tensor:
 
 
 def reduce(values: Tensor, combine: Callable[[Tensor, Tensor], Tensor]) -> Tensor:
-    """Combine the last axis from left to right within each block, and then the blocks from left to right."""
+    """Reduce the last axis with `combine`, such as addition, in the fixed order that makes the result reproducible.
+
+    Each block of BLOCK elements is combined from left to right, and then the blocks' results from left to right.
+    """
 
     def fold(terms: Tensor) -> Tensor:
         result, *others = terms.unbind(-1)
@@ -119,7 +134,11 @@ def reduce(values: Tensor, combine: Callable[[Tensor, Tensor], Tensor]) -> Tenso
 
 
 def quantize(block: Tensor) -> tuple[Tensor, Tensor]:
-    """Round each row to integers of at most LEVELS. Return them and the rows' scales, NaN for a non-finite row."""
+    """Round each row of a block of a matrix to 12-bit integers, as an exact matrix product does with its operands.
+
+    Returns:
+        The integers, as floats of at most LEVELS in magnitude, and each row's scale, which is NaN for a non-finite row.
+    """
     finite = block.isfinite().all(-1, keepdim=True)
     numbers = torch.where(finite, block, 0.0)
     peak = numbers.abs().amax(-1, keepdim=True).clamp(min=c.MIN_PEAK)
@@ -128,7 +147,11 @@ def quantize(block: Tensor) -> tuple[Tensor, Tensor]:
 
 
 def matmul(left: Tensor, right: Tensor) -> Tensor:
-    """Return the dot products (batch, m, n) of the rows of `left` (batch, m, k) and `right` (batch, n, k)."""
+    """Multiply `left` (batch, m, k) with the transpose of `right` (batch, n, k), with the same bits on every machine.
+
+    Each block of BLOCK columns is rounded to 12-bit integers, whose dot product is exact in any order. The blocks'
+    results are added from left to right. The result has the shape (batch, m, n).
+    """
     total = left.new_zeros(left.shape[0], left.shape[1], right.shape[1])
     for left_block, right_block in zip(torch.split(left, c.BLOCK, -1), torch.split(right, c.BLOCK, -1), strict=True):
         left_integers, left_scale = quantize(left_block)
@@ -142,14 +165,20 @@ def matmul(left: Tensor, right: Tensor) -> Tensor:
 
 
 def gather(table: Tensor, index: Tensor) -> Tensor:
-    """Return the rows `index` of a table. A row that does not exist is zero."""
+    """Return the rows of a two-dimensional `table` that `index` names.
+
+    An index that is out of range gives a row of zeros.
+    """
     exists = (index >= 0) & (index < len(table))
     rows = table[torch.where(exists, index, 0).long()]
     return torch.where(exists[:, None], rows, 0)
 
 
 def scatter_add(rows: Tensor, index: Tensor, length: int) -> Tensor:
-    """Add each row, in order, to the row `index` of `length` rows of zeros. Rows without a target are dropped."""
+    """Add each of `rows` to the row `index` of a new table of `length` rows of zeros, in order, and return the table.
+
+    A row whose index is out of range is dropped.
+    """
     result = rows.new_zeros(length, rows.shape[1])
     pending = torch.nonzero((index >= 0) & (index < length))[:, 0]
     pending = pending[index[pending].argsort(stable=True)]
@@ -197,7 +226,7 @@ _FUNCTIONS: dict[Operator, Callable[..., Tensor]] = {
 
 
 class ReferenceExecutor(Executor):
-    """Runs a graph node by node."""
+    """The slow executor that defines the correct result of a graph, by running one node at a time in plain torch."""
 
     def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
         last_reader = {view.node: index for index, node in enumerate(graph.nodes) for view in node.operands}
@@ -221,6 +250,7 @@ class ReferenceExecutor(Executor):
             for name, view in graph.outputs.items():
                 total = torch.from_numpy(totals[name])
                 total.add_(read(view))
+                # Processors differ in the sign and payload of the NaNs that they compute, and digests cover those bits.
                 total.view(torch.int32).masked_fill_(total.isnan(), c.NAN_BITS)
 
     def _compute(self, node: Node, operands: Sequence[Tensor]) -> Tensor:

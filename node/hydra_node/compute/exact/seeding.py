@@ -21,6 +21,7 @@ from hydra_node.compute.exact import reference
 _CHUNK = 1 << 16  # numbers drawn at a time, so that the intermediate results stay in the cache
 _RESOLUTION = 1 << 24
 LOCK = threading.RLock()  # all threads share torch's generator and its settings
+"""The lock to hold while seeding or using torch's global random generator, which all threads share."""
 # Platforms differ in the last bit of these. In float64, that bit almost never survives the rounding to float32.
 _WIDENED = frozenset(
     {"pow", "exp", "expm1", "log", "log1p", "sin", "cos", "tanh", "erf", "erfinv", "sqrt", "rsqrt", "linspace"}

@@ -21,7 +21,7 @@ from hydra_node.errors import HydraError
 
 
 class SelfTestError(HydraError):
-    """A device does not compute what every other machine computes."""
+    """A CPU or GPU has failed the arithmetic self-test: it does not compute the same bits as other machines."""
 
 
 class KnownResult(msgspec.Struct, omit_defaults=True):
@@ -42,7 +42,7 @@ class KnownResult(msgspec.Struct, omit_defaults=True):
     encodings: dict[str, Encoding] = {}
 
     def decode(self) -> tuple[Graph, dict[str, Array], dict[str, Frozen]]:
-        """Return the graph, all of its inputs, and the compact weights that replace some of them."""
+        """Return the test's graph, all of its input arrays, and the 16-bit weights that replace some of them."""
         graph = Graph.from_bytes(bytes(self.graph))
         inputs = {
             name: np.frombuffer(base64.b64decode(self.inputs[name]), dtype.value).reshape(shape)
@@ -58,14 +58,16 @@ def digest(array: Array) -> str:
 
 
 def vectors() -> list[KnownResult]:
-    """Return the known results."""
+    """Load the self-test's cases: graphs with their inputs and the digests of their correct outputs."""
     data = resources.files("hydra_node.compute.exact").joinpath("vectors.json").read_bytes()
     return msgspec.json.decode(data, type=list[KnownResult])
 
 
 @functools.cache
 def check(device: str = CPU) -> None:
-    """Run the known graphs on a device, once in each process.
+    """Run the arithmetic self-test on a device: compute graphs with known results, and compare the digests.
+
+    A device that has passed is not tested again in this process.
 
     Raises:
         SelfTestError: A result differs.

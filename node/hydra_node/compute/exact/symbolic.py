@@ -38,7 +38,10 @@ _COMPACTIONS = {Tensor.contiguous, Tensor.ravel, torch.ravel}
 
 
 def kind_of_dtype(dtype: torch.dtype) -> ValueKind:
-    """Return how a graph represents a torch type: every float is float32, and every integer int32."""
+    """Return whether a graph stores tensors of a torch type as floats (float32), integers (int32) or booleans.
+
+    Raises UnsupportedOperatorError for a complex type.
+    """
     if dtype.is_complex:
         raise UnsupportedOperatorError("the model uses complex numbers, which exact arithmetic lacks")
     if dtype.is_floating_point:
@@ -47,12 +50,14 @@ def kind_of_dtype(dtype: torch.dtype) -> ValueKind:
 
 
 def traced_dtype(dtype: torch.dtype) -> torch.dtype:
-    """Return the type that a model sees in a trace in place of `dtype`."""
+    """Return the torch type that a tensor of `dtype` has while a model is traced: float32, int64 or bool."""
     return _DTYPES[kind_of_dtype(dtype)]
 
 
 def to_array(tensor: Tensor) -> Array:
-    """Return a tensor as a graph's input. It shares memory if the tensor is contiguous float32 or int32 on the CPU.
+    """Convert a torch tensor to the contiguous float32 or int32 NumPy array that a graph takes as an input.
+
+    The array shares the tensor's memory if the tensor already has that form and is on the CPU.
 
     Raises:
         UnsupportedOperatorError: An integer does not fit 32 bits.
@@ -68,7 +73,10 @@ def to_array(tensor: Tensor) -> Array:
 
 
 def to_frozen(tensor: Tensor) -> Frozen:
-    """Like `to_array`, but a matrix of 16-bit floats stays in 16 bits, and shares its memory if it is contiguous."""
+    """Convert a torch tensor that is not trained to a graph's input, keeping a matrix of 16-bit floats in 16 bits.
+
+    Such a matrix shares the tensor's memory if it is contiguous. Any other tensor is converted by `to_array`.
+    """
     if tensor.dtype not in _HALF_ENCODINGS or tensor.dim() < 2:
         return to_array(tensor)
     encoding = _HALF_ENCODINGS[tensor.dtype]
@@ -139,13 +147,16 @@ class _ViewCell(_Cell):
 
 
 class Symbolic(Tensor):
-    """A tensor that has a shape and a type, and a `Value` in place of data."""
+    """The tensor that a model sees while it is traced.
+
+    It has a shape and a type, and a node of the graph in place of data.
+    """
 
     cell: _Cell
 
     @staticmethod
     def of(cell: _Cell) -> Symbolic:
-        """Wrap the content of a tensor."""
+        """Return a torch tensor without data that stands for the graph value in `cell`, with the same shape."""
         value = cell.read()
         tensor: Symbolic = Tensor._make_wrapper_subclass(Symbolic, value.shape, dtype=_DTYPES[value.kind])
         tensor.cell = cell
@@ -184,12 +195,12 @@ class Symbolic(Tensor):
 
 
 class Recorder(TorchDispatchMode):
-    """While entered, turns every ATen operator of this thread into nodes.
+    """A torch dispatch mode that records a model as a graph: inside it, every ATen operator of this thread adds nodes.
 
     Args:
         builder: Receives the nodes.
-        state: The real tensors that become inputs, by name. Other real tensors become constants.
-        random: Lowers the random operators.
+        state: The real tensors that become inputs of the graph, by name. Other real tensors become constants.
+        random: Translates the random operators.
     """
 
     def __init__(self, builder: Builder, state: Mapping[str, Tensor], random: KeyedRandom) -> None:
@@ -204,11 +215,14 @@ class Recorder(TorchDispatchMode):
         return False  # the default imports the compiler, which takes seconds
 
     def input(self, name: str, like: Tensor) -> Tensor:
-        """Return an input of the graph that has the shape and type of `like`."""
+        """Declare an input of the graph with the shape and type of `like`, and return its traced tensor."""
         return Symbolic.of(_Cell(self._builder.input(name, kind_of_dtype(like.dtype), tuple(like.shape))))
 
     def value(self, tensor: Tensor) -> Value:
-        """Return what a tensor currently holds."""
+        """Return the graph value that a tensor currently stands for.
+
+        A real tensor becomes an input or a constant of the graph.
+        """
         return self._cell(tensor).read()
 
     def __torch_dispatch__(

@@ -37,14 +37,17 @@ _LIBRARIES = (str(Path(torch.__file__).parent), str(Path(__file__).parent), cont
 
 
 class Traced(NamedTuple):
-    """A graph, and the constant tensors that it needs as further frozen inputs."""
+    """The result of tracing a module: its `graph`, and the `constants` that it needs as further frozen inputs."""
 
     graph: Graph
     constants: dict[str, Array]
 
 
 def state_arrays(module: nn.Module) -> tuple[dict[str, Array], dict[str, Frozen]]:
-    """Return a module's trainable and frozen tensors under their input names. Most share its memory."""
+    """Return a module's trainable tensors and frozen tensors as arrays, under the names by which a graph reads them.
+
+    The names have the form "state/<name>". Most arrays share the module's memory.
+    """
     tensors = state_tensors(module)
     trainable = {name: to_array(tensor) for name, tensor in tensors.items() if tensor.requires_grad}
     frozen = {name: to_frozen(tensor) for name, tensor in tensors.items() if not tensor.requires_grad}
@@ -74,7 +77,11 @@ def trace_gradient(module: nn.Module, loss: Loss, batch: Batch) -> Traced:
 def trace_gradient_and_scores(
     module: nn.Module, loss: Loss, batch: Batch, names: Sequence[str]
 ) -> tuple[Traced, Traced]:
-    """Return `trace_gradient`, and from the same recording a graph of the loss's results that have these `names`."""
+    """Trace a module once, and return both its gradient graph and a graph for evaluation.
+
+    The first is that of `trace_gradient`. The second computes those outputs of the `loss` that are listed in `names`,
+    such as "loss" and "correct", for each sample.
+    """
     trainable = {name: tensor for name, tensor in state_tensors(module).items() if tensor.requires_grad}
     for name, parameter in trainable.items():
         if parameter.dtype is not torch.float32:
@@ -98,7 +105,10 @@ def trace_gradient_and_scores(
 
 
 def trace_forward(module: nn.Module, function: Callable[[Any, Any], Mapping[str, Tensor]], batch: Batch) -> Traced:
-    """Record `function(module, batch)`, whose named results become the graph's outputs. See `trace_gradient`."""
+    """Record the forward pass `function(module, batch)` as a graph, whose outputs are the function's named results.
+
+    Only the shapes and types of `batch` matter, and the module is left as it was. See `trace_gradient` for errors.
+    """
     builder = Builder()
     with _recording(builder, module, batch) as (recorder, inputs), torch.no_grad():
         outputs = {name: recorder.value(result) for name, result in function(module, inputs).items()}
@@ -106,7 +116,7 @@ def trace_forward(module: nn.Module, function: Callable[[Any, Any], Mapping[str,
 
 
 def state_tensors(module: nn.Module) -> dict[str, Tensor]:
-    """Return a module's parameters and buffers under their input names."""
+    """Return a module's non-empty parameters and buffers under their names in a graph: "state/<name>"."""
     named: list[tuple[str, Tensor]] = [*module.named_parameters(), *module.named_buffers()]
     return {f"state/{name}": tensor for name, tensor in named if tensor.numel()}
 
@@ -122,7 +132,10 @@ def _count_samples(batch: Batch) -> int:
 
 
 def per_sample_losses(result: Tensor | Mapping[str, Tensor], samples: int) -> Tensor:
-    """Return the losses (samples,) in the result of a `Loss`. Raises UnsupportedModelError for another shape."""
+    """Extract the loss of each sample from what a loss function returned: a tensor, or a mapping with the key "loss".
+
+    Raises UnsupportedModelError unless the losses have the shape (samples,).
+    """
     losses = result.get("loss") if isinstance(result, Mapping) else result
     if not isinstance(losses, Tensor) or losses.shape != (samples,):
         found = f"the shape {list(losses.shape)}" if isinstance(losses, Tensor) else "no tensor"
@@ -135,7 +148,10 @@ def per_sample_losses(result: Tensor | Mapping[str, Tensor], samples: int) -> Te
 
 
 def named_scores(result: Tensor | Mapping[str, Tensor], names: Sequence[str]) -> dict[str, Tensor]:
-    """Return the outputs of a `Loss` that are listed in `names`. A single tensor is the "loss"."""
+    """Select the outputs with the given `names` from what a loss function returned.
+
+    A bare tensor counts as the "loss".
+    """
     scores = {"loss": result} if isinstance(result, Tensor) else result
     return {name: scores[name] for name in names if name in scores}
 
@@ -163,7 +179,7 @@ def _recording(builder: Builder, module: nn.Module, batch: Batch) -> Iterator[tu
 
 @contextlib.contextmanager
 def unfused() -> Iterator[None]:
-    """Switch off torch's fused kernels, so that it calls the operators of which they consist."""
+    """Switch off torch's fused kernels and autocast inside the block, so that tracing sees the elementary operators."""
     had_fast_path = torch.backends.mha.get_fastpath_enabled()
     had_mkldnn = torch.backends.mkldnn.enabled
     torch.backends.mha.set_fastpath_enabled(False)

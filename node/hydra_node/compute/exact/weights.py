@@ -18,7 +18,7 @@ _PIECE = 1 << 20  # elements that are tested at a time, so that a large matrix i
 
 
 class Encoding(enum.StrEnum):
-    """How the elements of a float32 tensor are stored."""
+    """How a frozen float32 tensor is stored on disk and in memory: in 32 bits, or in one of two 16-bit formats."""
 
     FLOAT32 = "float32"
     BFLOAT16 = "bfloat16"
@@ -26,21 +26,24 @@ class Encoding(enum.StrEnum):
 
     @property
     def code_type(self) -> np.dtype:
-        """The NumPy type of one code. NumPy has no bfloat16, so those codes are the upper halves of float32."""
+        """The NumPy type of one stored element.
+
+        NumPy has no bfloat16, so that is uint16: the upper half of a float32.
+        """
         return np.dtype("uint16" if self is Encoding.BFLOAT16 else self.value)
 
     def nbytes(self, size: int) -> int:
-        """Return the bytes that `size` elements take."""
+        """Return the bytes that a tensor of `size` elements takes in this encoding."""
         return size * self.code_type.itemsize
 
 
 @dataclass(frozen=True, eq=False)
 class CompactWeight:
-    """A float32 tensor that is stored in fewer bits.
+    """A frozen weight that is stored in 16 bits for each element, and that graphs read as if it were float32.
 
     Attributes:
-        encoding: What the codes mean; never FLOAT32.
-        codes: One code for each element, in the shape of the tensor.
+        encoding: BFLOAT16 or FLOAT16.
+        codes: The stored 16-bit elements, in the shape of the tensor.
 
     Raises:
         HydraError: The codes do not match the encoding, or are not contiguous.
@@ -67,16 +70,16 @@ class CompactWeight:
 
     @property
     def nbytes(self) -> int:
-        """The size of the codes in bytes."""
+        """The bytes that the weight takes in its 16-bit form."""
         return self.codes.nbytes
 
 
 Frozen = Array | CompactWeight
-"""An input of a graph that never changes."""
+"""An input of a graph that never changes, such as a base model's weight: a plain array, or a weight in 16 bits."""
 
 
 def encoding_of(weight: Frozen) -> Encoding:
-    """Return how a weight is stored."""
+    """Return the format in which a frozen weight is stored: that of a `CompactWeight`, or FLOAT32 for a plain array."""
     return weight.encoding if isinstance(weight, CompactWeight) else Encoding.FLOAT32
 
 
@@ -91,7 +94,7 @@ def encodings_of(frozen: Mapping[str, Frozen]) -> dict[str, Encoding]:
 
 
 def widen(weight: Frozen) -> Array:
-    """Return the array that a weight stands for. This defines the meaning of the encodings."""
+    """Convert a weight that is stored in 16 bits to a float32 array, exactly. A plain array is returned as it is."""
     if not isinstance(weight, CompactWeight):
         return weight
     if weight.encoding is Encoding.BFLOAT16:
@@ -101,7 +104,7 @@ def widen(weight: Frozen) -> Array:
 
 
 def lossless_encoding(weight: Frozen) -> Encoding:
-    """Return the smallest encoding that changes no element of a float weight.
+    """Return the smallest storage format (bfloat16, float16 or float32) that changes no element of a float weight.
 
     Most checkpoints are published in 16 bits, and their values remain such numbers after a conversion to float32.
     """
@@ -120,7 +123,10 @@ def lossless_encoding(weight: Frozen) -> Encoding:
 
 
 def encode(weight: Frozen, encoding: Encoding) -> Frozen:
-    """Return a weight in another encoding. Precision that the encoding lacks is lost; see `lossless_encoding`."""
+    """Convert a frozen weight to another storage format.
+
+    Precision that the format lacks is lost; see `lossless_encoding`.
+    """
     if encoding is encoding_of(weight):
         return weight
     values = widen(weight)

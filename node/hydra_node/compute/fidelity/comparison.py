@@ -39,18 +39,27 @@ WEIGHT_CHANGE = 0.01
 CONSTANT_DRAWS = (0.1, 0.45)
 
 Results = dict[str, Array]
-"""The weighted sum "loss", and "gradient/<name>" for each parameter. torch adds the "losses" of the samples."""
+"""The results of a run by name: the weighted sum "loss", and "gradient/<name>" for each parameter.
+
+A run in torch also has the "losses" of the single samples.
+"""
 
 
 class WeightedBatch(NamedTuple):
-    """B samples, with the float32 `weights` (B,) of their losses and the int32 `keys` (B,) of their random draws."""
+    """A batch of B samples that both a traced graph and plain torch can compute, to compare their gradients.
+
+    Attributes:
+        tensors: The model's inputs by name.
+        weights: The float32 weight of each sample's loss, of shape (B,).
+        keys: The int32 key from which each sample's random numbers follow, of shape (B,).
+    """
 
     tensors: tracing.Batch
     weights: Array
     keys: Array
 
     def take(self, rows: slice) -> "WeightedBatch":
-        """Return some of the samples."""
+        """Return the samples in a slice of the batch's rows, with their weights and keys."""
         tensors = {name: tensor[rows] for name, tensor in self.tensors.items()}
         return WeightedBatch(tensors, self.weights[rows], self.keys[rows])
 
@@ -61,7 +70,11 @@ class WeightedBatch(NamedTuple):
 
 
 class Difference(NamedTuple):
-    """The `name` of a result that differs by more than rounding explains, and its relative `distance`."""
+    """A loss or gradient that differs between two computations by more than rounding explains.
+
+    `name` is "loss", "losses" or "gradient/<parameter>". `distance` is the L2 norm of the error relative to the
+    expected value's.
+    """
 
     name: str
     distance: float
@@ -73,7 +86,9 @@ class Difference(NamedTuple):
 
 @contextlib.contextmanager
 def compare_with_torch(module: nn.Module, loss: tracing.Loss, graphs: Sequence[Graph]) -> Iterator["Comparison"]:
-    """Yield a comparison for the gradient graphs of a module, and restore the module afterwards.
+    """Yield a `Comparison`, which checks a module's traced gradient `graphs` against plain torch.
+
+    Restore the module on exit.
 
     The module is not restored between the runs inside the block, so that state which it carries over shows.
     """
@@ -84,9 +99,10 @@ def compare_with_torch(module: nn.Module, loss: tracing.Loss, graphs: Sequence[G
 
 
 class Comparison:
-    """Runs a module and its loss in torch. Create it with `compare_with_torch`.
+    """Runs a module and its loss in plain torch, to check that its traced graphs compute the same gradient.
 
-    Each method raises UnsupportedModelError if the loss fails in torch, or gives other results when it is run again.
+    Create it with `compare_with_torch`. Each method raises UnsupportedModelError if the loss fails in torch, or gives
+    other results when it is run again.
     """
 
     def __init__(self, module: nn.Module, loss: tracing.Loss, weights: Mapping[str, Array], is_random: bool) -> None:
@@ -96,7 +112,7 @@ class Comparison:
         self._is_random = is_random
 
     def distance(self, found: Results, batches: Sequence[WeightedBatch]) -> float:
-        """Return how far a gradient is from torch's at the module's weights, relative to the latter's L2 norm."""
+        """Return the relative L2 distance between the gradient in `found` and torch's gradient for the `batches`."""
         expected = self._run_torch(batches, point=0)
         return _relative(math.hypot(*_errors(found, expected).values()), _gradient_norm(expected))
 
@@ -107,7 +123,7 @@ class Comparison:
         trainable: Mapping[str, Array],
         frozen: Mapping[str, Frozen],
     ) -> None:
-        """Require that graphs compute the same function as torch.
+        """Check that traced graphs compute the same loss and gradients as torch, apart from rounding.
 
         Args:
             graphs: The gradient graph for each of the batches.
@@ -140,7 +156,10 @@ class Comparison:
             )
 
     def check_repeatable(self, batch: WeightedBatch, calls: int) -> None:
-        """Require that many calls give the same losses. A trace would keep the branch that Python drew for it."""
+        """Run the loss `calls` more times on one batch, and raise UnsupportedModelError if its result ever changes.
+
+        A trace records one call, so it would freeze a counter, or a branch that Python chooses at random.
+        """
         first = self._run_torch([batch], point=0, backward=False)
         for _ in range(calls):
             _require_repeatable(self._run_torch([batch], point=0, backward=False), first)
@@ -148,12 +167,15 @@ class Comparison:
     def effect_of_splitting(
         self, whole: WeightedBatch, parts: Sequence[WeightedBatch], *, backward: bool = True
     ) -> Difference | None:
-        """Return how torch's results change if a batch is computed in parts, or None if they stay the same.
+        """Check whether a sample's loss depends on its batch, by computing a batch in torch both whole and in parts.
 
         Args:
             whole: The batch.
             parts: The batch's samples in the same order, in parts that may be padded with samples of weight zero.
             backward: Whether to compare the gradients too, and not only each sample's loss.
+
+        Returns:
+            The largest difference that rounding does not explain, or None if there is none.
         """
         # Real draws depend on the shape of a tensor, so they would differ between the whole and its parts.
         for constant in CONSTANT_DRAWS if self._is_random else [None]:

@@ -1,4 +1,8 @@
-"""Run a module in plain torch, with just enough control that the result can be compared with a graph's."""
+"""Run a module in plain torch, and a graph in ordinary float32, under conditions that make their results comparable.
+
+`graph_precision` gives torch the float32 types and the random numbers of a graph. `UnroundedExecutor` frees a graph of
+the 12-bit rounding in its matrix products.
+"""
 
 import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -23,7 +27,7 @@ _SUMS = frozenset({"mm", "addmm", "bmm", "baddbmm", "mv", "convolution", "convol
 
 
 class Draws(NamedTuple):
-    """Where a model's random numbers come from.
+    """The source of a model's random numbers, such as dropout masks, when it runs in torch for comparison with a graph.
 
     Attributes:
         keys: The int32 key of each sample, from which the numbers follow as in a graph.
@@ -36,12 +40,14 @@ class Draws(NamedTuple):
 
 @contextlib.contextmanager
 def graph_precision(draws: Draws | None, noise: float = 0.0) -> Iterator[None]:
-    """Make torch compute in at least float32, like a graph. Its generator is restored afterwards.
+    """Make torch compute like a traced graph inside the block: in at least float32, and with a graph's random numbers.
+
+    torch's generator is restored afterwards.
 
     Args:
         draws: Replaces torch's random numbers. None for a model that draws none.
-        noise: The largest relative error to add to each operand of a product or a sum. The errors are the same in
-            every run, and have the opposite sign if this number has.
+        noise: The largest relative error to add to each operand of a product or a sum, which measures how sensitive a
+            model is to rounding. The errors are the same in every run, and have the opposite sign if this number has.
     """
     with LOCK, torch.random.fork_rng(devices=[]), contextlib.ExitStack() as stack:
         torch.default_generator.manual_seed(0)  # the number of the first random draw, as in a trace
@@ -139,7 +145,10 @@ _ORDINARY: dict[Operator, Callable[..., Tensor]] = {
 
 
 class UnroundedExecutor(ReferenceExecutor):
-    """Computes the function that a graph describes as precisely as torch would. Its bits depend on the machine."""
+    """Runs a graph in ordinary float32, without rounding the operands of matrix products to 12 bits.
+
+    Its results can be compared closely with torch's, but their bits depend on the machine.
+    """
 
     def _compute(self, node: Node, operands: Sequence[Tensor]) -> Tensor:
         if node.operator in _ORDINARY:

@@ -1,6 +1,10 @@
-"""Batch normalization trains with frozen statistics, which only a pretrained layer has.
+"""Refuse two kinds of model that exact training would silently train wrongly, although their gradients match torch's.
 
-A comparison cannot find this fault, because torch in eval mode computes the same useless gradient.
+Batch normalization trains with frozen statistics, which only a pretrained layer has. A comparison cannot find an
+untrained layer, because torch in eval mode computes the same useless gradient.
+
+Hooks on a parameter's gradient expect the gradient of a whole batch, and cannot be part of a graph. A comparison cannot
+find them, because a copy of a parameter has no hooks, and `torch.autograd.grad` does not run all of them.
 """
 
 from collections.abc import Iterable
@@ -13,14 +17,16 @@ from hydra_node.errors import UnsupportedModelError
 
 
 class UntrainedStatisticsError(UnsupportedModelError):
-    """A batch normalization layer still has its initial statistics."""
+    """A model has a batch normalization layer with untrained statistics, which exact training would never update."""
 
 
 def check_frozen_statistics(module: nn.Module, graphs: Iterable[Graph]) -> int:
-    """Return the number of layers that normalize with frozen statistics in a module's graphs.
+    """Check that a module's batch normalization layers are pretrained, and return how many of them its graphs use.
+
+    Exact training never updates their running statistics.
 
     Raises:
-        UntrainedStatisticsError: One of them has never been trained, so it would not normalize at all.
+        UntrainedStatisticsError: One layer has never been trained, so it would not normalize at all.
     """
     inputs = {name for graph in graphs for name in graph.inputs}
     used_buffers = {buffer for name, buffer in module.named_buffers() if f"state/{name}" in inputs}
@@ -51,7 +57,7 @@ def _is_untrained(layer: _NormBase) -> bool:
 
 
 def refuse_gradient_hooks(module: nn.Module) -> None:
-    """Raise UnsupportedModelError if a trainable parameter has a hook."""
+    """Raise UnsupportedModelError if a trainable parameter has a gradient hook, which exact training would not run."""
     for name, parameter in module.named_parameters():
         if parameter.requires_grad and (parameter._backward_hooks or parameter._post_accumulate_grad_hooks):
             raise UnsupportedModelError(

@@ -24,7 +24,7 @@ def _compile(function: _Function) -> _Function:
 
 
 class SgdFactors(NamedTuple):
-    """The scalars of one SGD step."""
+    """The learning rate, momentum and weight decay of one SGD step, as float32 numbers for the compiled loop."""
 
     lr: np.float32
     momentum: np.float32
@@ -32,7 +32,7 @@ class SgdFactors(NamedTuple):
 
 
 class AdamWFactors(NamedTuple):
-    """The scalars of one AdamW step."""
+    """The coefficients of one AdamW step, computed once and rounded to float32 for the compiled loop."""
 
     beta1: np.float32
     rest1: np.float32  # 1 - beta1
@@ -46,7 +46,7 @@ class AdamWFactors(NamedTuple):
 
 @_compile
 def sgd(parameters: Vector, gradient: Vector, velocity: Vector, factors: SgdFactors) -> None:
-    """Update `parameters` and `velocity` in place."""
+    """Take one step of SGD with momentum and L2 weight decay, updating `parameters` and `velocity` in place."""
     for index in range(len(parameters)):
         direction = gradient[index]
         if factors.weight_decay != 0:
@@ -58,7 +58,7 @@ def sgd(parameters: Vector, gradient: Vector, velocity: Vector, factors: SgdFact
 
 @_compile
 def adamw(parameters: Vector, gradient: Vector, mean: Vector, square: Vector, factors: AdamWFactors) -> None:
-    """Update `parameters`, `mean` and `square` in place."""
+    """Take one AdamW step, updating the `parameters`, the gradient's running `mean` and its mean `square` in place."""
     for index in range(len(parameters)):
         value = gradient[index]
         new_mean = mean[index] * factors.beta1 + value * factors.rest1
@@ -71,7 +71,10 @@ def adamw(parameters: Vector, gradient: Vector, mean: Vector, square: Vector, fa
 
 @_compile
 def sum_of_squares(vector: Vector) -> float:
-    """Return the sum of squares in float64. Element i goes to partial sum i % LANES, and those are added in order."""
+    """Return the sum of a vector's squared elements in float64, added in a fixed order so that all machines agree.
+
+    Element i goes to the partial sum i % LANES, and the partial sums are added from first to last.
+    """
     lanes = np.zeros(LANES, np.float64)
     for start in range(0, len(vector), LANES):
         block = vector[start : start + LANES]

@@ -8,7 +8,7 @@ An adapter's matrix has only a few rows, so its Gram matrix is tiny. The iterati
 alone, and `X` is multiplied once, by the product of the five polynomials. That takes a fifth of the work. It squares
 the condition number, for which float64 has enough digits.
 
-Two changes suit adapters and jobs of few steps: `equalize` and `rate_factor`. Decision 0220 has the measurements.
+Two changes suit adapters and jobs of few steps: `equalize` and `rate_factor`.
 """
 
 import math
@@ -20,7 +20,7 @@ from hydra_node.compute.optim import loops
 from hydra_node.compute.optim.loops import Vector
 
 MAX_RANK = 64
-"""The longest that a matrix's shorter side may be. A validator's work for each parameter grows with that side."""
+"""The highest rank of a LoRA adapter that Muon updates. A validator's work for each parameter grows with the rank."""
 _MIN_WIDTH = 64
 # Each matrix takes a fixed time, and a few copies of itself. A stranger's program must not multiply either at will.
 _MAX_MATRICES, _MAX_ELEMENTS = 2048, 1 << 20
@@ -38,12 +38,12 @@ def select_matrices(shapes: Mapping[str, tuple[int, ...]]) -> list[str]:
     Those are the matrices of LoRA adapters of a rank up to MAX_RANK. Other parameters get AdamW's update.
     """
     matrices = {name: shape for name, shape in shapes.items() if _ADAPTER_NAME in name and len(shape) == 2}
-    thin = [name for name, shape in matrices.items() if min(shape) <= MAX_RANK and max(shape) >= _MIN_WIDTH]
-    return [name for name in thin if math.prod(shapes[name]) <= _MAX_ELEMENTS][:_MAX_MATRICES]
+    low_rank = [name for name, shape in matrices.items() if min(shape) <= MAX_RANK and max(shape) >= _MIN_WIDTH]
+    return [name for name in low_rank if math.prod(shapes[name]) <= _MAX_ELEMENTS][:_MAX_MATRICES]
 
 
 def rate_factor(name: str) -> float:
-    """Return the multiple of the learning rate at which the adapter's matrix with this `name` trains.
+    """Return the factor by which Muon multiplies the learning rate for the LoRA matrix `name`: 3 for A, else 1.
 
     An adapter computes `B @ A`, where `A` starts at random and `B` at zero. `B` can only use the few directions of the
     input that `A` passes on, and at an equal rate, `A` would still be mostly random after some dozens of steps.
@@ -53,10 +53,10 @@ def rate_factor(name: str) -> float:
 
 @np.errstate(all="ignore")
 def equalize(matrix: Vector, mean_squares: Vector, eps: float) -> Vector:
-    """Divide each feature of an adapter's `matrix` by the usual size of that feature's gradients.
+    """Scale the momentum of a LoRA matrix before Muon orthogonalizes it, so that no feature dominates the update.
 
-    A few features of a transformer are far larger than the rest. Orthogonalization balances only the adapter's few
-    rows, so those features would take up most of each update.
+    Each feature is divided by the usual size of its gradients. A few features of a transformer are far larger than the
+    rest. Orthogonalization balances only the adapter's few rows, so those features would take up most of each update.
 
     Args:
         matrix: The momentum, whose longer side runs over the features of a layer's input or output.
@@ -72,9 +72,9 @@ def equalize(matrix: Vector, mean_squares: Vector, eps: float) -> Vector:
 
 @np.errstate(all="ignore")
 def orthogonalize(matrix: Vector) -> Vector:
-    """Return a float32 matrix with the shape and the singular vectors of `matrix`, and about equal singular values.
+    """Return Muon's update for a momentum `matrix`: the same singular vectors, with about equal singular values.
 
-    Its elements are as large as those of AdamW's updates, so that both optimizers can share a learning rate. A matrix
+    The elements are as large as those of AdamW's updates, so that both optimizers can share a learning rate. A matrix
     of zeros stays zero.
     """
     rank, width = matrix.shape

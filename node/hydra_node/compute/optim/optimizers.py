@@ -20,15 +20,15 @@ Shapes = Mapping[str, tuple[int, ...]]
 
 @dataclass(eq=False)
 class Optimizer:
-    """Updates a flat parameter vector in place, starting from a state of zeros.
+    """SGD, AdamW or Muon with a learning rate schedule, for parameters in one flat vector. Its state starts as zeros.
 
     Attributes:
         settings: The algorithm, its learning rate and its schedule.
         size: The length of the parameter vector.
         steps: The length of the learning rate schedule, in steps.
-        max_grad_norm: Limit on the L2 norm of each gradient; 0 disables it.
+        max_grad_norm: The limit on the L2 norm of each gradient; 0 disables it.
         shapes: The shape of each parameter by its name, in the order of the vector. Only Muon reads the shapes.
-        slots: The optimizer's state, in vectors of `size` elements.
+        slots: The optimizer's state, such as the momentum, in vectors of `size` elements.
     """
 
     settings: OptimizerSpec
@@ -42,7 +42,7 @@ class Optimizer:
         self.slots: dict[str, Vector] = {name: np.zeros(self.size, np.float32) for name in names}
 
     def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
-        """Apply the gradient of `step`, which counts from zero, to `parameters`."""
+        """Take optimizer step number `step`, from zero: clip the `gradient`, and update `parameters` in place."""
         vectors = (parameters, gradient, *self.slots.values())
         assert all(vector.shape == (self.size,) for vector in vectors), "compiled loops do not check their indices"
         if self.max_grad_norm:
@@ -79,6 +79,7 @@ class Optimizer:
             rest1=np.float32(1.0 - settings.beta1),
             beta2=np.float32(settings.beta2),
             rest2=np.float32(1.0 - settings.beta2),
+            # Not `beta2**updates`, because the last bit of `pow` differs between math libraries.
             correction=np.float32(1.0 / (1.0 - _power(settings.beta2, updates))),
             eps=np.float32(settings.eps),
             decay=np.float32(1.0 - lr * settings.weight_decay),
@@ -101,7 +102,7 @@ class Optimizer:
 
 
 def build(spec: EngineSpec, shapes: Shapes) -> Optimizer:
-    """Create the optimizer of a job's replicated state, given the `shapes` of the job's parameters by name."""
+    """Create the optimizer that a job's spec asks for, in its initial state, given the parameters' `shapes`."""
     return Optimizer(spec.optimizer, spec.parameters, spec.steps, spec.max_grad_norm, shapes)
 
 

@@ -23,7 +23,10 @@ logging.getLogger("zeroconf").setLevel(logging.ERROR)  # it warns with a traceba
 
 SERVICE = "_hydra._tcp.local."
 SEARCH_SECONDS = 1.5
-"""A responder delays its answer by up to 1.2 s if it has just sent the same one."""
+"""How long a search of the local network waits for the host's answer.
+
+An mDNS responder delays its answer by up to 1.2 s if it has just sent the same one.
+"""
 _DOMAIN = b"hydra-mdns/1:"
 _TXT_PREFIX = b"at="
 _ADDRESS_BYTES = 6  # an IPv4 address and a port
@@ -31,7 +34,10 @@ _QUERY_FLAGS, _TYPE_TXT, _CLASS_IN = 0, 16, 1
 
 
 def name_of(host_key: bytes) -> str:
-    """Return a host's name in the local network, such as "hydra-0123456789ab.local". It does not reveal the key."""
+    """Return the mDNS name of the host with this public key, such as "hydra-0123456789ab.local".
+
+    The name is a hash, so it does not reveal the key.
+    """
     return f"hydra-{hashlib.sha256(host_key).hexdigest()[:12]}.local"
 
 
@@ -41,7 +47,10 @@ def _instance_of(host_key: bytes) -> str:
 
 @contextlib.asynccontextmanager
 async def announce_host(key: Ed25519PrivateKey, host: str, port: int) -> AsyncIterator[None]:
-    """Answer questions for the host with `key`, which is at the IPv4 address `host`. A failure is only logged."""
+    """Announce a hosted network's host in the local network by mDNS, for as long as the context is open.
+
+    The announcement has the IPv4 address `host` and the `port`, signed with the host's `key`. A failure is only logged.
+    """
     host_key = key.public_key().public_bytes_raw()
     address = socket.inet_aton(host) + port.to_bytes(2)
     entry = _TXT_PREFIX + address + key.sign(_DOMAIN + address)
@@ -94,5 +103,6 @@ class _SignedAddresses(RecordUpdateListener):
             signed = text[1:].removeprefix(_TXT_PREFIX)  # the first byte is the length
             address, signature = signed[:_ADDRESS_BYTES], signed[_ADDRESS_BYTES:]
             with contextlib.suppress(InvalidSignature):
+                # The prefix keeps a signature that the host has made for another purpose from passing as an address.
                 self._key.verify(signature, _DOMAIN + address)
                 self.found.add((socket.inet_ntoa(address[:4]), int.from_bytes(address[4:])))

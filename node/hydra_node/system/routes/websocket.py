@@ -27,14 +27,18 @@ CHUNK_BYTES = 2**16
 MAX_MESSAGE_BYTES = 2 * CHUNK_BYTES
 OPEN_SECONDS = 15.0
 STALL_SECONDS = 60.0
-"""How long the other side may leave a chunk unread. Without a limit, it could keep a finished stream open for good."""
+"""How long the other end of a WebSocket may leave a chunk unread before the connection is closed.
+
+Without a limit, it could keep a finished stream open for good.
+"""
 
 
 def ticket_for(host_key: bytes) -> str:
-    """Return what a caller must show to open a WebSocket. It needs the host's key, which links for phones lack.
+    """Return the token that a member must send in an HTTP header to open a WebSocket to the host with this public key.
 
-    The ticket admits nobody to the network. It only keeps strangers and phones from making the host do handshakes.
-    The host's own port shows the key to any caller, but whoever reaches that port can start handshakes there anyway.
+    The token is derived from the key, which members know and links for phones lack. It admits nobody to the network,
+    and only keeps strangers and phones from making the host do handshakes. The host's own port shows the key to any
+    caller, but whoever reaches that port can start handshakes there anyway.
     """
     return hmac.digest(host_key, b"websocket", "sha256").hex()
 

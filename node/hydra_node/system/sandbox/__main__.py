@@ -20,6 +20,10 @@ _GRACE_SECONDS = 10
 
 
 def main(parent_id: int, call_filter: str, modules: list[str]) -> None:
+    """Confine this process, import `modules`, and answer the parent's function calls until its pipe closes.
+
+    `call_filter` selects the allowed system calls: "cpu", "opencl", or "none" for no filter.
+    """
     _confine(parent_id, call_filter)
     allocator.retain_freed_memory()
     logging.basicConfig(format="%(message)s")  # the parent logs each line

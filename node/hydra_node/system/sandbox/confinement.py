@@ -1,4 +1,4 @@
-"""What a sandbox may reach, and what this system cannot enforce."""
+"""Decide which files, devices and environment variables a sandbox gets, and warn where that cannot be enforced."""
 
 import glob
 import importlib.metadata
@@ -19,7 +19,7 @@ from hydra_node.system.sandbox import landlock, seccomp
 from hydra_node.system.sandbox.landlock import FileAccess, Rules
 
 PACKAGES = {"hydra_node", "hydra_validator", "peft", "sitecustomize", "torch", "transformers"}
-"""What a child can import even from outside site-packages, as after `pip install --editable`."""
+"""The Python packages that a sandbox may read even outside site-packages, as after `pip install --editable`."""
 
 # Patterns, relative to the root. Not all of /usr, /etc or /opt, where services keep their passwords.
 _SYSTEM_FILES = """
@@ -46,7 +46,7 @@ _WITHHELD = re.compile(r"PASSWORD|SECRET|TOKEN(?!IZERS)|KEY|_URL|CACHE_(DIR|PATH
 
 
 class DeviceAccess(StrEnum):
-    """The computing resources that a sandbox may access."""
+    """Whether a sandbox may compute only on the CPU, or may also use a GPU through OpenCL."""
 
     CPU = auto()
     OPENCL = auto()
@@ -54,18 +54,18 @@ class DeviceAccess(StrEnum):
 
     @classmethod
     def of(cls, device: str) -> "DeviceAccess":
-        """Return what a sandbox needs for a device such as "cpu" or "opencl:0"."""
+        """Return the access that a sandbox needs in order to compute on a device such as "cpu" or "opencl:0"."""
         return cls.OPENCL if device.startswith("opencl") else cls.CPU
 
 
 class SandboxGrant(NamedTuple):
-    """A sandbox's permissions, beyond its pipe, the installed code and a scratch folder.
+    """What a sandbox is permitted to use, beyond its pipe, the installed code and a scratch folder.
 
-    A child is used again only for an equal grant, because an input may have taken it over. Each job has its own
-    `serve`, so no child passes from one job to another.
+    An idle child process is reused only for an equal grant, because an input may have taken it over. Each job has its
+    own `serve`, so no child passes from one job to another.
 
     Attributes:
-        device_access: The computing resources that the sandbox may access.
+        device_access: Whether the sandbox may use a GPU.
         folder: A folder that the sandbox may read and write. It is created if it is missing.
         serve: Answers the sandbox's `parent.ask`, in a thread of the parent. It may raise HydraError.
         kernels: Compiles Numba functions in the parent and returns them. The child gets a copy of their cache.
@@ -78,10 +78,11 @@ class SandboxGrant(NamedTuple):
 
 
 EMPTY_GRANT = SandboxGrant()
+"""The default permissions of a sandbox: no GPU, no folder besides its scratch folder, and no queries to its parent."""
 
 
 def confinement_warning(device_access: DeviceAccess = DeviceAccess.CPU) -> str:
-    """Return a warning that says what a sandbox is not kept from on this system, or "" if it is fully confined."""
+    """Return a warning about what this system cannot keep a sandboxed job from doing, or "" if nothing."""
     exploit = "a job that exploits a flaw in a library could"
     if not _is_linux():
         return (
@@ -107,13 +108,16 @@ def confinement_warning(device_access: DeviceAccess = DeviceAccess.CPU) -> str:
 
 
 def warn_if_unconfined(note: Callable[[str], None], device_access: DeviceAccess = DeviceAccess.CPU) -> None:
-    """Pass any `confinement_warning` to `note`. Call this before a computer's owner is asked to agree to run jobs."""
+    """Call `note` with a warning if this system cannot fully confine jobs in a sandbox.
+
+    Call this before a computer's owner is asked to agree to run jobs.
+    """
     if text := confinement_warning(device_access):
         note(f"warning: {text}")
 
 
 def inherited_environment() -> dict[str, str]:
-    """Return the environment variables of this process that a child gets."""
+    """Return the environment variables of this process that a sandbox may see, which exclude passwords and API keys."""
     names = [name for name in os.environ if _INHERITED.fullmatch(name) and not _WITHHELD.search(name)]
     environment = {name: os.environ[name] for name in names}
     environment["PYTHONPATH"] = os.pathsep.join(map(str, _import_path()))  # the child must run the same code
@@ -121,10 +125,10 @@ def inherited_environment() -> dict[str, str]:
 
 
 def child_command(grant: SandboxGrant, scratch: Path, modules: Sequence[str]) -> tuple[list[str], dict[str, str]]:
-    """Return the command line and the environment of a child that is confined as far as this system allows.
+    """Return the command line and the environment that start a sandbox process, confined as far as this system allows.
 
     Args:
-        grant: What the child may reach.
+        grant: What the child may use.
         scratch: The child's folder for temporary files and caches.
         modules: The modules that the child imports first. It can read their packages, wherever those are.
     """

@@ -27,7 +27,7 @@ _CAP_DAC_OVERRIDE = 1 << 1
 
 
 class FileAccess(IntFlag):
-    """What a process may do with a file, or with everything under a folder.
+    """Landlock's access rights: what a sandboxed process may do with a file, or with everything under a folder.
 
     The rights to make links, pipes and devices are left out on purpose. A validator serves a folder of its sandbox to
     peers, and would follow a link from there to its wallet.
@@ -89,7 +89,7 @@ def _restrict(abi: int, rules: Rules) -> None:
 
 
 def _drop_privileges() -> None:
-    """Give up root's capabilities for good, but for reaching other users' files, among which Hydra may be installed."""
+    """Give up root's capabilities for good, except that of opening other users' files, where Hydra may be installed."""
     _call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
     header = struct.pack("=Ii", _CAPABILITY_VERSION, 0)
     held = (ctypes.c_uint32 * 6)()  # effective, permitted and inheritable: their low words, then their high ones

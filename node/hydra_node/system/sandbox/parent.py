@@ -1,4 +1,4 @@
-"""A child's pipe to its parent, which is its only way to reach anything outside the sandbox."""
+"""The pipe from a sandboxed process to its parent, which is its only way to get anything from outside the sandbox."""
 
 import functools
 import os
@@ -13,14 +13,21 @@ _asking = threading.Lock()
 
 @functools.cache
 def pipe() -> IO[bytes]:
-    """Return the pipe. The first call takes it from standard output, so that what libraries print stays out of it."""
+    """Return the stream on which this sandboxed process writes its messages to its parent.
+
+    The first call takes the stream from standard output, which then goes to standard error, so that nothing that a
+    library prints can corrupt a message.
+    """
     taken = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
     return taken
 
 
 def ask(query: bytes) -> bytes:
-    """Return the answer of the parent's `SandboxGrant.serve`, or raise its HydraError. Works only during a call."""
+    """Send a query from inside a sandbox to the parent process, and return the answer of its `SandboxGrant.serve`.
+
+    A HydraError of `serve` is raised here. This works only while the parent is waiting for a call to return.
+    """
     with _asking:
         wire.send(pipe(), wire.Query(query), [])
         message, _ = wire.receive(sys.stdin.buffer)

@@ -50,15 +50,18 @@ _log = logging.getLogger(__name__)
 
 
 class SandboxFailedError(HydraError):
-    """A sandbox crashed or was killed. This machine may be the cause, so it proves nothing about the input."""
+    """A sandbox process crashed, was killed or could not start.
+
+    This machine may be the cause, so the error proves nothing about the input that the sandbox was given.
+    """
 
 
 class LimitExceededError(SandboxFailedError):
-    """A sandbox was killed because of its time or its memory."""
+    """A sandbox process was killed because a call exceeded its limit on time or on memory."""
 
 
 class TimeBasis(Enum):
-    """What a limit on time counts."""
+    """Whether the time limit of a sandboxed call counts wall-clock time or CPU time."""
 
     WALL = auto()
     CPU = auto()
@@ -66,7 +69,13 @@ class TimeBasis(Enum):
 
 
 class CallLimits(NamedTuple):
-    """The `seconds` of a call on a `clock`, and the resident `memory` of its process in bytes. Both include imports."""
+    """The limits beyond which a sandboxed call is killed. Both include the imports of a new process.
+
+    Attributes:
+        seconds: The most time that the call may take.
+        memory: The most resident memory of the sandbox process, in bytes.
+        clock: Whether `seconds` are wall-clock time or CPU time.
+    """
 
     seconds: float
     memory: int
@@ -146,10 +155,12 @@ class SandboxProcess:
             return 0
 
     def ask(self, call: partial[T], limits: CallLimits) -> T | wire.Raised:
-        """Return the result of a call, or the HydraError that it raised. See `Sandbox.call` for the arguments.
+        """Call a function in the sandbox process, and wait for its result or the HydraError that it raised.
+
+        The error is returned as a `wire.Raised`. See `Sandbox.call` for the arguments.
 
         Raises:
-            SandboxFailedError: The child has failed, and must be killed.
+            SandboxFailedError: The process has crashed or exceeded a limit, and must be killed.
         """
         kernels = self.setup.grant.kernels()  # not under the lock, or `kill` would wait for the compiler
         with self._calling:
@@ -168,7 +179,10 @@ class SandboxProcess:
                 watching.result()  # if it has killed the child, its error says why
 
     def kill(self) -> None:
-        """Kill it, and wait until its memory is free. Any thread may do so, also during a call."""
+        """Kill the sandbox process, wait until it has ended, and delete its scratch folder.
+
+        Any thread may call this, also during a call.
+        """
         self.interrupt()
         self.process.wait()
         with self._calling:
@@ -180,7 +194,7 @@ class SandboxProcess:
             self._scratch.delete()
 
     def interrupt(self) -> None:
-        """Kill it without waiting, together with any process that it has started."""
+        """Kill the sandbox process and any process that it has started, without waiting or cleaning up."""
         if sys.platform == "linux" and not self._is_interrupted:  # only once, since the group's ID then becomes free
             self._is_interrupted = True
             with contextlib.suppress(ProcessLookupError):
@@ -285,9 +299,10 @@ _idle: dict[SandboxProcess, threading.Timer] = {}
 
 
 class Sandbox:
-    """One child at a time, which starts with the first call and is replaced after it was killed.
+    """Calls functions in a confined child process, with limits on time and memory, for asyncio code.
 
-    Calls take turns, and each finds what earlier ones have cached in the same child.
+    The process starts with the first call, and is replaced if it was killed. Calls run one at a time, and each finds
+    what earlier ones have cached in the same process.
     """
 
     def __init__(self, grant: SandboxGrant = EMPTY_GRANT) -> None:
@@ -321,7 +336,11 @@ class Sandbox:
         return outcome
 
     def close(self, *, reuse: bool = True) -> None:
-        """Give up the child, unless a call is running. With `reuse`, a small one is kept for the same grant."""
+        """Release the sandbox's process, unless a call is running.
+
+        With `reuse`, a process that is not too large is kept for a minute, for another sandbox with the same
+        permissions. Otherwise it is killed.
+        """
         child = self._child
         self._child = None
         if child is None:
@@ -339,13 +358,19 @@ class Sandbox:
 
 
 def start_in_advance(grant: SandboxGrant, *modules: str) -> None:
-    """Have a child import `modules` while the caller fetches its input. Does nothing if a child is already idle."""
+    """Start a sandbox process that imports `modules` now, so that a later call with this `grant` need not wait.
+
+    It does nothing if some sandbox process is already idle.
+    """
     if not _idle:
         _keep_idle(SandboxProcess.start(grant, *modules))
 
 
 def call_once(call: partial[T], limits: CallLimits, grant: SandboxGrant = EMPTY_GRANT) -> T:
-    """Like `Sandbox.call` for blocking code. No process remains."""
+    """Call a function in a sandbox process, block until it returns its result, and kill the process.
+
+    This is `Sandbox.call` for code without an event loop, with the same arguments and errors.
+    """
     child = _obtain_child(grant, call)
     try:
         asking = child.threads.submit(child.ask, call, limits)

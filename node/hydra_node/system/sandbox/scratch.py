@@ -1,4 +1,4 @@
-"""A child's own folder for temporary files and caches. Caches hold code, so no other process ever loads them."""
+"""A sandbox's own folder for temporary files and caches. Caches hold code, so no other process ever loads them."""
 
 import contextlib
 import shutil
@@ -16,14 +16,17 @@ _PREFIX = "hydra-sandbox-"
 
 
 class Scratch(NamedTuple):
-    """A private `folder`, which lasts until `delete` is called or this process ends."""
+    """A temporary `folder` for one sandbox, which lasts until `delete` is called or this process ends."""
 
     folder: Path
     delete: Callable[[], object]
 
     @classmethod
     def create(cls) -> Self:
-        """Create a folder, and delete those that killed processes have left. Raises OSError."""
+        """Create a scratch folder for a sandbox, and delete those that killed processes have left behind.
+
+        Raises OSError.
+        """
         root = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=filesystem.folder_on_disk()))
         lock = FileLock(root / "lock", thread_local=False)
         lock.acquire()
@@ -33,7 +36,10 @@ class Scratch(NamedTuple):
         return cls(folder, weakref.finalize(lock, _delete, root, lock))
 
     def add_kernels(self, kernels: Iterable[Any]) -> None:
-        """Copy the caches of Numba functions to where a process with this NUMBA_CACHE_DIR looks. Raises OSError."""
+        """Copy the compiled code of Numba functions into the folder, so that the sandbox need not compile them itself.
+
+        The sandbox must have this folder as its NUMBA_CACHE_DIR. Raises OSError.
+        """
         for kernel in kernels:
             from numba.core.caching import UserProvidedCacheLocator
 

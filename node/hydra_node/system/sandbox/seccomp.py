@@ -65,7 +65,7 @@ def is_available() -> bool:
 
 
 def restrict(*, drivers: bool) -> None:
-    """Filter the system calls of all threads, for good.
+    """Install a seccomp filter that limits all threads of this process, for good, to the system calls for computing.
 
     Args:
         drivers: Whether to allow what OpenCL drivers need as well.

@@ -25,7 +25,13 @@ Arrays = list[NDArray[Any]]
 
 
 class Request(msgspec.Struct):
-    """A call of the `function` named "module:name", which may take `seconds` of wall-clock time, or any if None."""
+    """The message that asks a sandbox to call a function.
+
+    Attributes:
+        function: The function's name, as "module:name".
+        arguments: The encoded arguments, by parameter name.
+        seconds: The wall-clock time that the call may take, or None for any.
+    """
 
     function: str
     arguments: dict[str, msgspec.Raw]
@@ -33,13 +39,16 @@ class Request(msgspec.Struct):
 
 
 class Returned(msgspec.Struct, tag=True):
-    """The function's result."""
+    """The outcome of a sandboxed call that has succeeded, with the function's encoded result."""
 
     value: msgspec.Raw
 
 
 class Raised(msgspec.Struct, tag=True):
-    """A HydraError. `classes` holds the module and name of its class, and then those of its bases."""
+    """A HydraError in the form in which it passes between a sandbox and its parent.
+
+    `classes` holds the module and name of the error's class, and then those of its bases.
+    """
 
     classes: list[tuple[str, str]]
     what: str
@@ -48,11 +57,15 @@ class Raised(msgspec.Struct, tag=True):
 
     @classmethod
     def of(cls, error: HydraError) -> Self:
+        """Convert an error to a message for the other process, with control characters in its texts escaped."""
         classes = [(kind.__module__, kind.__name__) for kind in type(error).__mro__]
         return cls(classes, printable(error.what), printable(error.expected), printable(error.remedy))
 
     def error(self) -> HydraError:
-        """Return the error as the nearest class that is already imported. A reply never causes an import."""
+        """Rebuild the HydraError that the other process raised, as the nearest of its classes that is already imported.
+
+        Nothing is imported, because a compromised sandbox could name any module.
+        """
         for module, name in self.classes:
             kind = vars(sys.modules[module]).get(name) if module in sys.modules else None
             if isinstance(kind, type) and issubclass(kind, HydraError) and kind.__init__ is HydraError.__init__:
@@ -61,7 +74,10 @@ class Raised(msgspec.Struct, tag=True):
 
 
 class Crashed(msgspec.Struct, tag=True):
-    """An exception other than a HydraError. It says nothing about the input, since the machine may have caused it."""
+    """The outcome of a sandboxed call that raised something other than a HydraError: its name and traceback.
+
+    It says nothing about the input, since the machine may have caused it.
+    """
 
     name: str
     traceback: str
@@ -78,13 +94,16 @@ class CpuTime(NamedTuple):
 
 
 class Query(msgspec.Struct, tag=True):
-    """What a child asks of its parent during a call. The answer is bytes, or `Raised`."""
+    """A request that a sandbox sends to its parent during a call, such as for a block of data.
+
+    The parent answers with bytes, or with `Raised`.
+    """
 
     body: bytes
 
 
 class Reply(msgspec.Struct, tag=True):
-    """The `outcome` of a call, and the child's `cpu_time` since it started."""
+    """A sandbox's answer to a call: the call's `outcome`, and the `cpu_time` that the process has used so far."""
 
     outcome: Outcome
     cpu_time: CpuTime
@@ -104,7 +123,10 @@ def annotations_of(function: Callable[..., object]) -> dict[str, Any]:
 
 
 def encode(value: object, arrays: Arrays | None = None) -> msgspec.Raw:
-    """Encode anything that msgspec supports. NumPy arrays in it are appended to `arrays`."""
+    """Encode an argument or a result of a sandboxed call as MessagePack.
+
+    Each NumPy array in `value` is appended to `arrays`, to be sent separately, and is encoded as its index there.
+    """
 
     def refer_to(array: object) -> int:
         if arrays is None or not isinstance(array, np.ndarray):
@@ -120,7 +142,10 @@ def encode(value: object, arrays: Arrays | None = None) -> msgspec.Raw:
 
 
 def decode(data: bytes | msgspec.Raw, kind: Any, arrays: Sequence[NDArray[Any]] = ()) -> Any:
-    """Decode a value of the type `kind`, which may refer to `arrays`. Raises msgspec.DecodeError."""
+    """Decode and validate an argument or a result of a sandboxed call as the type `kind`. Raises msgspec.DecodeError.
+
+    `arrays` are the NumPy arrays that came with the message, to which the value refers by index.
+    """
 
     def look_up(_kind: type, index: int) -> NDArray[Any]:
         if index not in range(len(arrays)):
@@ -135,7 +160,10 @@ def decode(data: bytes | msgspec.Raw, kind: Any, arrays: Sequence[NDArray[Any]] 
 
 
 def send(pipe: IO[bytes], message: Request | Reply | Query | Raised | bytes, arrays: Arrays) -> None:
-    """Write one message and its arrays. Raises OSError if the other process has ended."""
+    """Write one message and its NumPy arrays to the pipe between a sandbox and its parent.
+
+    Raises OSError if the other process has ended.
+    """
     types = [(array.dtype.str, array.shape) for array in arrays]
     for frame in map(msgspec.msgpack.encode, (message, types)):
         pipe.write(len(frame).to_bytes(_LENGTH_BYTES))
@@ -155,6 +183,7 @@ def receive(pipe: IO[bytes], max_bytes: int = sys.maxsize, max_array_bytes: int 
     message = _read_frame(pipe, max_bytes)
     types = msgspec.msgpack.decode(_read_frame(pipe, max_bytes), type=list[_ArrayType])
     size = sum(np.dtype(dtype).itemsize * math.prod(shape) for dtype, shape in types)
+    # Checked before anything is allocated, because a compromised sandbox can announce arrays of any size.
     if size > max_array_bytes:
         raise msgspec.DecodeError(f"arrays of {size:,} bytes are too large")
     arrays = [np.empty(shape, dtype) for dtype, shape in types]

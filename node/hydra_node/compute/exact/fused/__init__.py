@@ -1,9 +1,12 @@
-"""The planner of all fast executors, and the one for CPUs. It must give the bits of `reference`, as the tests check.
+"""The fast executor for CPUs, and the planner that it shares with GPUs and browsers. All give the bits of `reference`.
 
-`planner` translates a graph into `instructions` with fixed addresses, and `functions` defines their elementwise
-operations. Those parts serve every target, and need only NumPy. For a CPU, `instructions` encodes the instructions, and
-`machine` runs them in code that Numba compiles, on any number of threads. Its inner loops, in `kernels`, are written
-with the vectors of `simd`. `jit` compiles the elementwise `chains` that are worth it, which the machine otherwise
-interprets. For browsers, scripts/webassembly.py compiles the same `machine` to WebAssembly.
+`planner` translates a graph into `instructions` with fixed addresses, which `arena` assigns, and `functions` defines
+their elementwise operations. Those parts serve every device, and need only NumPy.
+
+On a CPU, `executor` supplies the memory and the threads, and `machine` interprets the encoded instructions in code that
+Numba compiles. Its inner loops, in `kernels`, are written with the vectors of `simd`. `jit` compiles the most used
+chains of elementwise operations, which the machine otherwise interprets. For browsers, scripts/webassembly.py compiles
+the same `machine` to WebAssembly.
+
 The package never imports torch. Start reading at `instructions`.
 """

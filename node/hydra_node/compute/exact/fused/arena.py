@@ -1,4 +1,4 @@
-"""Decide, before anything runs, where in one buffer each intermediate result lives."""
+"""Assign each intermediate result of a graph its place in one buffer, the *arena*, before the graph runs."""
 
 import bisect
 
@@ -6,7 +6,9 @@ from hydra_node.compute.exact.fused.instructions import VECTOR_BYTES
 
 
 class Arena:
-    """Hands out the smallest gap that fits, and merges gaps that touch.
+    """A best-fit allocator of byte offsets in one buffer, with which a graph's memory is planned.
+
+    It allocates no memory.
 
     Attributes:
         size: The bytes that the buffer needs so far.
@@ -20,9 +22,13 @@ class Arena:
         self._start_of: dict[int, int] = {}
 
     def allocate(self, size: int) -> int:
-        """Return the offset of `size` bytes. They are rounded up to whole vectors, which kernels may overwrite."""
+        """Reserve `size` bytes in the smallest gap that fits, or at the buffer's end, and return their offset.
+
+        The size is rounded up to whole vectors, because kernels may write a whole last vector.
+        """
         size = -(-size // VECTOR_BYTES) * VECTOR_BYTES
         best = bisect.bisect_left(self._gaps, (size, 0))
+        # If no gap fits, a gap at the very end of the buffer is extended, so that the buffer grows by less.
         start = self._gaps[best][1] if best < len(self._gaps) else self._start_of.get(self.size, self.size)
         end = self._close_gap(start) if start in self._end_of else start
         if start + size < end:
@@ -32,7 +38,7 @@ class Arena:
         return start
 
     def free(self, start: int) -> None:
-        """Give back what `allocate` returned."""
+        """Release the bytes that `allocate` reserved at the offset `start`, and merge them with adjacent gaps."""
         end = start + self._allocated.pop(start)
         if end in self._end_of:
             end = self._close_gap(end)

@@ -1,9 +1,10 @@
-"""Give a plan its memory, its compiled chains and its threads.
+"""The fast executor for CPUs, which supplies the memory, the compiled code and the threads for running a planned graph.
 
 There are two ways to use several threads, and both give the bits of one thread. The threads can share each instruction
 of one run. That needs no further memory, but they wait for each other thousands of times, and the instructions of a
 small micro-batch have too little work for more than two or three. Or each thread can take whole runs, in its own part
-of the arena. `accumulate_each` does so for all runs whose intermediate results fit in such a part.
+of the arena, the buffer for intermediate results. `accumulate_each` does so for all runs whose intermediate results fit
+in such a part.
 """
 
 import copy
@@ -28,14 +29,18 @@ from hydra_node.system.allocator import infrequent_garbage_collection
 OPERATIONS_PER_THREAD = 1 << 25  # about a millisecond, below which starting a thread does not pay
 OPERATIONS_PER_PART = 1 << 35  # about a second. Compiled code notices neither Ctrl-C nor a canceled step.
 COMPILE_SECONDS = 3.0
-"""The CPU time after which an executor compiles no further chain, however many a stranger's graphs have.
+"""The CPU time after which an executor stops compiling elementwise loops, however many an untrusted graph has.
 
-A transformer needs about one second. Since the interpreter gives the same bits, the limit may depend on the machine.
+A transformer needs about one second. The interpreter gives the same bits, so the limit may depend on the machine.
 """
 
 
 class FusedExecutor(Executor):
-    """Runs graphs in compiled code. It keeps the largest arena that it has needed, and the derived weights."""
+    """The default executor, which runs graphs on the CPU in compiled kernels, with any number of threads.
+
+    Between runs, it keeps the largest buffer for intermediate results that it has needed, and the frozen weights that
+    it has quantized or converted to float32.
+    """
 
     def __init__(self, frozen: Mapping[str, Frozen], threads: int, cache_weights: bool) -> None:
         super().__init__(frozen, CPU)
@@ -156,7 +161,7 @@ def _allocate(size: int) -> Array:
 
 @functools.cache
 def compile_machine() -> None:
-    """Compile `machine.run`, or load it from Numba's cache."""
+    """Compile the Numba function that interprets the instructions of graphs on the CPU, or load it from the cache."""
     no_words = np.zeros(0, np.int64)
     with infrequent_garbage_collection():
         machine.run(no_words, no_words, 0, 0, np.zeros((0, 2), np.int64))

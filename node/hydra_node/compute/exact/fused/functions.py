@@ -1,7 +1,9 @@
-"""The elementwise operations of all fast targets. Each repeats the steps of its namesake in `reference`.
+"""The elementwise operations, written once for CPUs, browsers and GPUs.
 
-These functions compute nothing. They run when a target is compiled, on its kind of `Expression`, which records each
-step as code: LLVM's vectors for a CPU, and C for OpenCL.
+Each repeats the steps of its namesake in `reference`.
+
+These functions compute nothing. They run while a device's code is being generated, on that device's kind of
+`Expression`, which records each step as code: LLVM's vectors for a CPU, and C for OpenCL.
 """
 
 import abc
@@ -25,55 +27,55 @@ ExactFunction = Literal["sqrt", "floor", "rint"]
 
 
 class Expression(abc.ABC):
-    """A float32, an int32 or a mask in code that is being generated.
+    """A float32, int32 or boolean value in kernel code that is being generated. Operations on it emit code.
 
-    Every float operation rounds once, integers wrap around, `>>` keeps the sign, and comparisons give masks.
+    Every float operation rounds once, integers wrap around, `>>` keeps the sign, and comparisons give boolean masks.
     """
 
     @property
     @abc.abstractmethod
     def is_float(self) -> bool:
-        """Whether this is a floating-point number."""
+        """Whether this value of the generated code is a floating-point number, and not an integer or a mask."""
 
     @abc.abstractmethod
     def constant(self, number: float) -> Self:
-        """Return a number in this value's type."""
+        """Return a constant for the generated code that has the value `number` and the same type as this value."""
 
     @abc.abstractmethod
     def is_nan(self) -> Self:
-        """Test for NaN."""
+        """Emit a test of this float for NaN, and return the resulting mask."""
 
     @abc.abstractmethod
     def apply(self, name: ExactFunction) -> Self:
-        """Apply a function to a float."""
+        """Emit a call of "sqrt", "floor" or "rint" on this float, and return the result."""
 
     @abc.abstractmethod
     def shift_in_zeros(self, count: Self) -> Self:
-        """Shift right as an unsigned number, by fewer than 32 bits."""
+        """Emit a logical right shift of this integer by `count` bits, which must be fewer than 32."""
 
     @abc.abstractmethod
     def floor_divide(self, divisor: Self) -> Self:
-        """Divide by an integer other than zero, and round down."""
+        """Emit a division of this integer by a nonzero integer that rounds down, and return the quotient."""
 
     @abc.abstractmethod
     def as_int(self) -> Self:
-        """Return the bits of a float."""
+        """Reinterpret the bits of this float as an int32, without converting its value."""
 
     @abc.abstractmethod
     def as_float(self) -> Self:
-        """Return the float that has these bits."""
+        """Reinterpret the bits of this integer as a float32, without converting its value."""
 
     @abc.abstractmethod
     def to_float(self) -> Self:
-        """Round an integer to the nearest float."""
+        """Emit a conversion of this integer to the nearest float32."""
 
     @abc.abstractmethod
     def truncate(self) -> Self:
-        """Round a float towards zero. The result must fit in an int32."""
+        """Emit a conversion of this float to an int32 that rounds towards zero. The result must fit in an int32."""
 
     @abc.abstractmethod
     def to_flag(self) -> Self:
-        """Turn a mask into the integer 0 or 1."""
+        """Emit a conversion of this mask, the result of a comparison, to the integer 0 or 1."""
 
     @abc.abstractmethod
     def _binary(self, symbol: str, other: Self) -> Self:
@@ -84,13 +86,16 @@ class Expression(abc.ABC):
         """Do the work of `select` on two values."""
 
     def select(self, chosen: Self | float, otherwise: Self | float) -> Self:
-        """Take `chosen` where this mask is set. At least one option must be a value, which gives the type."""
+        """Emit a choice: `chosen` where this mask is set, and `otherwise` elsewhere.
+
+        One of the two may be a Python number, which takes the type of the other.
+        """
         like = chosen if isinstance(chosen, Expression) else otherwise
         assert isinstance(like, Expression)
         return self._select(like._like(chosen), like._like(otherwise))
 
     def equals(self, other: Self | float) -> Self:
-        """Compare for equality."""
+        """Emit a comparison of this value with `other` for equality, and return the resulting mask."""
         return self._binary("==", self._like(other))
 
     def _like(self, other: Self | float) -> Self:
@@ -140,13 +145,13 @@ E = TypeVar("E", bound=Expression)
 
 
 def maximum(left: E, right: E | float) -> E:
-    """Return the larger value, like `reference.maximum`."""
+    """Emit code for the larger of two values: NaN if either is NaN, exactly like `reference.maximum`."""
     is_larger = left > right
     return (is_larger | left.is_nan() if left.is_float else is_larger).select(left, right)
 
 
 def minimum(left: E, right: E | float) -> E:
-    """Return the smaller value, like `reference.minimum`."""
+    """Emit code for the smaller of two values: NaN if either is NaN, exactly like `reference.minimum`."""
     is_smaller = left < right
     return (is_smaller | left.is_nan() if left.is_float else is_smaller).select(left, right)
 
@@ -160,6 +165,7 @@ def _divide(left: E, right: E) -> E:
     if left.is_float:
         return left / right
     is_zero = right.equals(0)
+    # A select computes both of its options, so the divisor must be replaced too, or a division by zero could trap.
     return is_zero.select(0, left.floor_divide(is_zero.select(1, right)))
 
 
@@ -238,7 +244,10 @@ _FUNCTIONS: dict[Operator, Callable[..., Any]] = {
 
 
 def operand_types(opcode: int) -> tuple[DType, ...]:
-    """Return the types that an operation reads. RANGE is no function of operands, so each target defines it."""
+    """Return the type of each operand of the elementwise operation with this `opcode`.
+
+    The opcode must not be that of RANGE, which has no operands, and which each device defines by itself.
+    """
     if opcode == CANONICALIZE:
         return (DType.FLOAT,)
     name, last = OPERATIONS[opcode]
@@ -246,7 +255,7 @@ def operand_types(opcode: int) -> tuple[DType, ...]:
 
 
 def evaluate(opcode: int, operands: Sequence[E]) -> E:
-    """Apply an operation to values of its `operand_types`."""
+    """Emit the code of the elementwise operation with this `opcode`, applied to `operands`, and return its result."""
     if opcode == CANONICALIZE:
         return operands[0].is_nan().select(c.NAN_BITS, operands[0].as_int())
     name, _ = OPERATIONS[opcode]
@@ -255,12 +264,15 @@ def evaluate(opcode: int, operands: Sequence[E]) -> E:
 
 
 def from_bfloat16(codes: E) -> E:
-    """Widen codes, which are the upper halves of float32."""
+    """Emit code that converts bfloat16 numbers, given as integers with their 16 bits, to float32."""
     return (codes << 16).as_float()
 
 
 def from_float16(codes: E) -> E:
-    """Widen codes with integer operations, because not every processor has an instruction for it."""
+    """Emit code that converts float16 numbers, given as integers with their 16 bits, to float32.
+
+    It uses integer operations, because not every processor has an instruction for the conversion.
+    """
     magnitude = codes & 0x7FFF
     # In float32's positions, the exponent is 112 too small. The multiplication also normalizes a subnormal number.
     finite = ((magnitude << 13).as_float() * 2.0**112).as_int()
@@ -269,17 +281,26 @@ def from_float16(codes: E) -> E:
 
 
 def scale_of(peak_bits: E) -> E:
-    """Return the scale of a block's row, given the bits of its largest magnitude; NaN if that is not finite."""
+    """Emit code for the scale that turns a quantized row of a matrix block back into floats: its peak / LEVELS.
+
+    `peak_bits` holds the bits of the row's largest magnitude. The scale is NaN if that magnitude is not finite.
+    """
     return (peak_bits < _INFINITY_BITS).select(peak_bits.as_float() / c.LEVELS, math.nan)
 
 
 def gain_of(peak_bits: E) -> E:
-    """Return the factor that takes the largest magnitude of a block's row to LEVELS."""
+    """Emit code for the factor by which a row of a matrix block is multiplied before it is rounded to 12-bit integers.
+
+    `peak_bits` holds the bits of the row's largest magnitude, which the factor takes to LEVELS.
+    """
     peak = peak_bits.as_float()
     return peak.constant(c.LEVELS) / peak
 
 
 def quantize_pair(even: E, odd: E, gain: E) -> E:
-    """Return two adjacent elements as int16 in one word. They are arbitrary in a row that is not finite."""
+    """Emit code that multiplies two matrix elements by `gain`, rounds them, and packs them as two int16 in an int32.
+
+    The integers are arbitrary in a row that is not finite, whose scale of NaN then decides the result.
+    """
     low, high = ((element * gain + _ROUNDER).as_int() for element in (even, odd))
     return (low & 0xFFFF) | (high << 16)

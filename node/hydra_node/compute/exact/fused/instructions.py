@@ -1,8 +1,19 @@
-"""What the planner tells a target to do. Instructions run in order, and none overwrites what it has yet to read.
+"""The instructions into which the planner translates a graph, and their encoding for the CPU's interpreter, `machine`.
 
-A matrix is multiplied in packed form. Each batch is cut into panels of LANES rows, and each panel into blocks of BLOCK
-columns. A block holds a vector with the scale of each row, and then a vector for each two columns, in which every row
-has two int16. The last block of a panel may be shorter.
+Instructions run in order, and none overwrites what it has yet to read. They address memory by *slots*: a slot is the
+number of a buffer whose address is known only at run time, such as an input or the arena of intermediate results.
+
+A matrix is multiplied in *packed* form, quantized to 12-bit integers. Each batch is cut into *panels* of LANES rows,
+and each panel into *blocks* of BLOCK columns. A block holds a vector with the scale of each row, and then a vector for
+each two columns, in which every row has two int16. The last block of a panel may be shorter.
+
+Encoded instructions are an array of int64 words. Each is `[length, kind, units, grain, *arguments]`. Its work consists
+of independent *units*, of which a thread claims `grain` at a time. A `Place` takes two words.
+
+The machine interprets a `Map` one step at a time, and passes every intermediate result through memory. A compiled
+`Chain` keeps those results in the processor's registers, and takes about half the time. It processes a rectangle of
+elements, whose size and addresses are arguments, so all layers and all shapes of a model share the same few dozen
+functions.
 """
 
 import enum
@@ -18,51 +29,54 @@ from hydra_node.compute.exact.graph import ELEMENTWISE, DType, Operator, View
 from hydra_node.compute.exact.weights import Encoding
 
 LANES = 16
-"""Elements in a vector, and rows in a panel of a matrix."""
+"""The number of elements in a SIMD vector, and of matrix rows that are packed together as a panel."""
 VECTOR_BYTES = 4 * LANES
 PACKED_BLOCK_BYTES = VECTOR_BYTES * (1 + BLOCK // 2)
 TILE_PANELS = 3
-"""Panels of the right matrix that a CPU multiplies with one left panel at a time."""
+"""How many panels (groups of LANES rows) of the right matrix a CPU multiplies with one panel of the left at a time."""
 MAX_FUSED = 64
-"""Nodes in one `Map`."""
+"""The most elementwise nodes of a graph that are fused into one `Map` instruction."""
 REGISTERS = 4 * MAX_FUSED + 1
-"""A node needs at most three operands and a result."""
+"""The number of virtual registers that a `Map` instruction may use.
+
+Each node needs at most three operands and a result.
+"""
 
 ARENA = 0
-"""The slot of all intermediate results."""
+"""The number of the buffer that holds all intermediate results of a graph."""
 LITERALS = 1
-"""The slot of the graph's constants."""
+"""The number of the buffer that holds a graph's scalar constants."""
 NOWHERE = -1
-"""The slot of something that is not in memory."""
+"""The buffer number that marks a result which stays in its register, and is not written to memory."""
 
 OPERATIONS: list[tuple[Operator, DType]] = [
     (Operator.RANGE, DType.INT),
     *((operator, operands[-1]) for operator, signatures in ELEMENTWISE.items() for operands in signatures),
 ]
-"""The operator and the type of its last operand, for each opcode."""
+"""The elementwise operations, indexed by opcode: each is an operator with the type of its last operand."""
 OPCODES = {operation: opcode for opcode, operation in enumerate(OPERATIONS)}
 CANONICALIZE = len(OPERATIONS)
 """The opcode that gives every NaN the same bits."""
 
 ENCODINGS = list(Encoding)
-"""The encoding for each value of `Elements.encoding`."""
+"""The storage formats of weights, indexed by the number that an instruction has in `Elements.encoding`."""
 PLAIN = ENCODINGS.index(Encoding.FLOAT32)
-"""That value for elements of 32 bits, of either type."""
+"""The value of `Elements.encoding` for ordinary 32-bit elements, whether floats or integers."""
 
 
 class Place(NamedTuple):
-    """A position in memory: the index of an address that is known at run time, and an offset in bytes."""
+    """A position in memory for an instruction: the number (`slot`) of a buffer, and an `offset` into it in bytes."""
 
     slot: int
     offset: int
 
 
 class Elements(Struct, frozen=True):
-    """An operand in memory.
+    """A strided tensor in memory that an instruction reads or writes.
 
     Attributes:
-        place: Where its first element is. For a compact weight, that is the slot of the codes, and the offset that the
-            element would have in float32.
+        place: Where its first element is. For a weight in 16 bits, the offset is the one that the element would have in
+            float32.
         view: Its shape, and its strides in elements. The view's own node and offset have no meaning here.
         encoding: An index into ENCODINGS. Only `Pack` and `Gather` can read anything but PLAIN.
     """
@@ -73,14 +87,17 @@ class Elements(Struct, frozen=True):
 
 
 class Load(Struct, frozen=True):
-    """Read into a register."""
+    """A step of an elementwise `Map` instruction that reads the tensor `source` from memory into a virtual register."""
 
     register: int
     source: Elements
 
 
 class Compute(Struct, frozen=True):
-    """Apply an operation to registers. With a `result`, also write the outcome there, in order."""
+    """A step of an elementwise `Map` instruction that applies an operation to some registers, and fills another.
+
+    If it has a `result`, the outcome is also written to consecutive elements at that place in memory.
+    """
 
     register: int
     opcode: int
@@ -89,7 +106,7 @@ class Compute(Struct, frozen=True):
 
 
 class Store(Struct, frozen=True):
-    """Write a register that a `Compute` has filled."""
+    """A step of an elementwise `Map` instruction that writes a computed register to a strided tensor."""
 
     register: int
     target: Elements
@@ -99,21 +116,24 @@ Step = Load | Compute | Store
 
 
 class Map(Struct, frozen=True):
-    """Run a chain of steps for each of `size` elements."""
+    """An instruction that runs fused elementwise `steps` (loads, operations, stores) for each of `size` elements."""
 
     size: int
     steps: list[Step]
 
 
 class Pack(Struct, frozen=True):
-    """Quantize a matrix (batch, rows, depth) into packed form."""
+    """An instruction that quantizes a matrix (batch, rows, depth) to 12-bit integers, laid out for `Matmul`."""
 
     matrix: Elements
     result: Place
 
 
 class Matmul(Struct, frozen=True):
-    """Multiply packed matrices (batch, rows, depth) and (batch, columns, depth). Result rows lie `row_stride` apart."""
+    """An instruction that multiplies a matrix (batch, rows, depth) with the transpose of one (batch, columns, depth).
+
+    Both come from `Pack`. The rows of the float32 result lie `row_stride` elements apart.
+    """
 
     left: Place
     right: Place
@@ -126,7 +146,7 @@ class Matmul(Struct, frozen=True):
 
 
 class Reduce(Struct, frozen=True):
-    """Combine each row of a matrix (batch, rows, depth) with an addition or a maximum."""
+    """An instruction that reduces each row of a matrix (batch, rows, depth) to its sum or maximum, by `opcode`."""
 
     matrix: Elements
     result: Place
@@ -134,7 +154,7 @@ class Reduce(Struct, frozen=True):
 
 
 class Gather(Struct, frozen=True):
-    """Copy the rows `index` (count,) of a table (length, width)."""
+    """An instruction that copies the rows `index` (count,) of a `table` (length, width), like an embedding lookup."""
 
     table: Elements
     index: Elements
@@ -142,7 +162,7 @@ class Gather(Struct, frozen=True):
 
 
 class ScatterAdd(Struct, frozen=True):
-    """Add `rows` (count, width), in order, to the rows `index` (count,) of `length` rows of zeros."""
+    """An instruction that adds `rows` (count, width), in order, to the rows `index` (count,) of a zeroed table."""
 
     rows: Elements
     index: Elements
@@ -155,28 +175,34 @@ Instruction = Map | Pack | Matmul | Reduce | Gather | ScatterAdd
 
 
 def ceil_div(length: int, size: int) -> int:
-    """Return how many pieces of `size` it takes to cover `length`."""
+    """Return `length` divided by `size` and rounded up: the number of pieces of that size that cover the length."""
     return -(-length // size)
 
 
 def packed_bytes(matrix: View) -> int:
-    """Return the size of a matrix (batch, rows, depth) in packed form."""
+    """Return the bytes that a matrix (batch, rows, depth) takes once `Pack` has quantized it for a matrix product."""
     batch, rows, depth = matrix.shape
     return batch * ceil_div(rows, LANES) * VECTOR_BYTES * (ceil_div(depth, BLOCK) + ceil_div(depth, 2))
 
 
 HEADER = 4
 CHUNK = 512
-"""Elements in a register. A few registers fit the first-level cache."""
+"""The number of elements that the interpreter processes at a time in an elementwise instruction.
+
+Each virtual register holds so many, and a few registers fit the first-level cache.
+"""
 REGISTER_BYTES = 4 * CHUNK
 SCRATCH_BYTES = REGISTERS * REGISTER_BYTES
 
 ELEMENTS_PER_CLAIM = 1 << 14
-"""Some microseconds of work, against which claiming it costs little."""
+"""About how many elements' work a thread takes from a shared instruction at once. That is some microseconds of work."""
 CHAIN_WORD = HEADER + 1
-"""Where a MAP instruction holds the address of its compiled chain. With 0 there, the machine interprets the steps."""
+"""The index of the word in which an encoded `Map` holds the address of its compiled loop.
+
+With 0 there, it is interpreted.
+"""
 FIRST_STEP = 4
-"""The number of a MAP instruction's arguments before its steps."""
+"""The number of words among the arguments of an encoded `Map` that come before its first step."""
 
 _PRODUCTS_PER_ELEMENT = 32
 _BAND_BYTES = 1 << 18
@@ -185,7 +211,7 @@ _MAX_SCATTER_SHARES = 8
 
 
 class Action(enum.Enum):
-    """What one step of a compiled chain does. Every action but COMPUTE takes the next operand in memory."""
+    """What one step of a compiled elementwise loop does. Every action but COMPUTE takes the next operand in memory."""
 
     LOAD = enum.auto()
     """Read the adjacent elements of a row."""
@@ -214,13 +240,14 @@ class ChainStep(NamedTuple):
 
 
 Chain = tuple[ChainStep, ...]
-"""All that the compiled code for a `Map` depends on."""
+"""The steps of a fused elementwise instruction without its sizes and addresses: all that its compiled code needs."""
 
 
 class LoopNest(NamedTuple):
-    """A `Map` as a `chain` that runs on rectangles of `height` rows and `width` columns, one after another.
+    """A fused elementwise instruction as two nested loops, which is the form that can be compiled to machine code.
 
-    Within a rectangle, the rows of each operand lie a fixed distance apart.
+    The steps in `chain` run on one rectangle of `height` rows and `width` columns after another. Within a rectangle,
+    the rows of each operand lie a fixed distance apart.
     """
 
     chain: Chain
@@ -229,9 +256,10 @@ class LoopNest(NamedTuple):
 
 
 def find_loop_nest(instruction: Map) -> LoopNest | None:
-    """Return an instruction as a loop nest, or None for the rare one that only the interpreter can run.
+    """Express an elementwise instruction as nested loops that can be compiled, or return None if that is impossible.
 
-    Such an instruction reads or writes along a column, has operands whose axes do not line up, or counts positions.
+    None is rare: such an instruction reads or writes along a column, has operands whose axes do not line up, or counts
+    positions.
     """
     steps = []
     boundaries = {instruction.size}  # the numbers of elements after which some operand's address jumps
@@ -260,7 +288,12 @@ def find_loop_nest(instruction: Map) -> LoopNest | None:
 
 
 class Kind(enum.IntEnum):
-    """An instruction, with its arguments and its unit of work. A matrix is `place, batch, rows, depth, 3 strides`."""
+    """The number that identifies the type of an encoded instruction.
+
+    Each member lists its arguments and its unit of work.
+
+    In those lists, a matrix stands for `place, batch, rows, depth, 3 strides`.
+    """
 
     MAP = 0
     """`size, compiled chain, width, height, *steps`. A unit runs all steps on ELEMENTS_PER_CLAIM elements."""
@@ -277,7 +310,12 @@ class Kind(enum.IntEnum):
 
 
 class MapStep(enum.IntEnum):
-    """A step of a MAP instruction. A view is `place, axes, *(length, stride)`, with the innermost axis first."""
+    """The number that identifies a step within an encoded elementwise instruction.
+
+    Each member lists the words that follow.
+
+    In those lists, a view stands for `place, axes, *(length, stride)`, with the innermost axis first.
+    """
 
     LOAD = 0
     """`register, view`."""
@@ -288,7 +326,10 @@ class MapStep(enum.IntEnum):
 
 
 def encode(instruction: Instruction, nest: LoopNest | None = None) -> list[int]:
-    """Return the words of an instruction. A `Map` that may be compiled comes with its loop `nest`."""
+    """Encode an instruction as the int64 words that the CPU's interpreter reads, including how threads divide its work.
+
+    `nest` is the result of `find_loop_nest` for a `Map` that may be compiled.
+    """
     match instruction:
         case Map(size, steps):
             arguments = [size, 0, nest.width, nest.height] if nest else [size, 0, 0, 0]

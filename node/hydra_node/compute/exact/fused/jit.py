@@ -23,17 +23,21 @@ _INTERLEAVED = 2
 """Vectors in one pass of the loop. Each step waits for the one before, and meanwhile another vector can advance."""
 
 MAX_INSTRUCTIONS = 2000
-"""LLVM's instructions in the longest chain that is compiled, which can take two seconds. A GELU has less than half."""
+"""The most LLVM instructions that an elementwise loop may have to be compiled. Longer loops are interpreted.
+
+Compiling so many can take two seconds. A GELU has less than half.
+"""
 
 _engines: list[Any] = []  # which own the compiled code
 
 
 @functools.cache
 def compile_chain(chain: Chain) -> int:
-    """Return the address of a chain's function, or 0 if the chain is too long. That usually takes about 30 ms.
+    """Compile a chain of elementwise steps to machine code, and return its address, or 0 if the chain is too long.
 
-    The function takes the address of a table, and the numbers of rows and of columns to process. For each operand in
-    memory, the table holds two int64: the address of its first element, and the bytes from one row to the next.
+    That usually takes about 30 ms. The function takes the address of a table, and the numbers of rows and of columns to
+    process. For each operand in memory, the table holds two int64: the address of its first element, and the bytes from
+    one row to the next.
     """
     triple, processor, features = cpu_target.target_context.codegen().magic_tuple()
     module = ir.Module()

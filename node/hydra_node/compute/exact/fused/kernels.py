@@ -1,7 +1,9 @@
-"""The inner loops. Each repeats, lane by lane, the operations of its namesake in `reference`.
+"""The SIMD inner loops of the CPU's interpreter.
 
-All arguments are addresses or counts. A stage is a buffer that holds a block of a panel transposed: vector `k` has
-column `k` of 16 rows, so that sums and maxima along a row need no operation across lanes.
+Each repeats, lane by lane, the operations of its namesake in `reference`.
+
+All arguments are addresses or counts. A *stage* is a scratch buffer that holds a block of 16 rows of a matrix
+transposed: vector `k` has column `k` of those rows, so that sums and maxima along a row need no operation across lanes.
 """
 
 from collections.abc import Sequence
@@ -76,7 +78,11 @@ def compute(
     third: Register,
     third_step: Register,
 ) -> None:
-    """Apply an operator to a chunk that starts at `position`. An operand with a step of 0 repeats one vector."""
+    """SIMD kernel: apply the elementwise operation `opcode` to `vectors` vectors of its operands, writing to `result`.
+
+    Each of up to three operands is an address with the bytes from one vector to the next. A step of 0 repeats one
+    vector. `position` is the index of the first element within the whole tensor, which only RANGE needs.
+    """
     operands = ((first, first_step), (second, second_step), (third, third_step))
     for case in switch(opcode, range(CANONICALIZE + 1)):
         with loop(vectors) as index:
@@ -86,14 +92,14 @@ def compute(
 
 @kernel
 def copy_vectors(target: Register, source: Register, source_step: Register, count: Register) -> None:
-    """Copy vectors that lie `source_step` bytes apart."""
+    """SIMD kernel: copy `count` vectors, which lie `source_step` bytes apart at `source`, densely to `target`."""
     with loop(count) as index:
         (target + index * VECTOR_BYTES).store((source + index * source_step).load(INTS))
 
 
 @kernel
 def fill_vectors(target: Register, source: Register, count: Register) -> None:
-    """Repeat the element at `source`."""
+    """SIMD kernel: fill `count` vectors at the address `target` with the one 32-bit element at the address `source`."""
     repeated = source.load_repeated(INTS)
     with loop(count) as index:
         (target + index * VECTOR_BYTES).store(repeated)
@@ -123,7 +129,11 @@ def widen_element(target: Register, encoding: Register, source: Register) -> Non
 
 @kernel
 def transpose(stage: Register, source: Register, row_step: Register, rows: Register, quads: Register) -> None:
-    """Stage 4 * `quads` columns of rows that are contiguous. Lanes beyond `rows` repeat the first row."""
+    """SIMD kernel: copy 4 * `quads` columns of up to 16 matrix rows into the buffer `stage`, one vector per column.
+
+    The rows are contiguous, begin at `source`, and lie `row_step` bytes apart. Lanes beyond `rows` repeat the first
+    row.
+    """
     starts = [(rows > row).select(source + row_step * row, source) for row in range(LANES)]
 
     def interleave(left: Register, right: Register, pattern: Sequence[int]) -> Register:
@@ -142,7 +152,7 @@ def transpose(stage: Register, source: Register, row_step: Register, rows: Regis
 
 @kernel
 def fold(opcode: Register, total: Register, stage: Register, count: Register) -> None:
-    """Combine `count` vectors from first to last, by addition or by `maximum`."""
+    """SIMD kernel: combine `count` vectors at `stage` from first to last, by addition or maximum, into `total`."""
     combining = [code for code, (name, _) in enumerate(OPERATIONS) if name in (Operator.ADD, Operator.MAXIMUM)]
     for case in switch(opcode, combining):
         _, dtype = OPERATIONS[case]
@@ -154,7 +164,10 @@ def fold(opcode: Register, total: Register, stage: Register, count: Register) ->
 
 @kernel
 def quantize(packed: Register, stage: Register, pairs: Register) -> None:
-    """Write the scales and the integers of a staged block. The integers of a non-finite row are arbitrary."""
+    """SIMD kernel: round a block of 16 matrix rows to 12-bit integers, and write those and their scales to `packed`.
+
+    `stage` holds the block transposed, as 2 * `pairs` vectors. The integers of a non-finite row are arbitrary.
+    """
     # The bits of magnitudes are ordered like their values, with infinity and NaN on top.
     peak_bits = Variable(stage.constant(MIN_PEAK_BITS, INTS))
     with loop(pairs * 2) as index:
@@ -223,7 +236,11 @@ def multiply_panels(
     columns: Register,
     depth: Register,
 ) -> None:
-    """Write the dot products of `rows` rows of one packed panel with `columns` rows of up to TILE_PANELS others."""
+    """SIMD kernel: compute one tile of a matrix product from quantized operands, and write it to `result` as float32.
+
+    The tile holds the dot products of `rows` rows of the packed panel at `left` with `columns` rows of up to
+    TILE_PANELS panels at `right`. Each row has `depth` elements, and the tile's rows lie `row_bytes` apart.
+    """
     product = _Product(result, row_bytes, left, right, rows, depth)
     done = columns.constant(0)
     if target_has(AVX512):

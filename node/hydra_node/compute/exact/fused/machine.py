@@ -1,4 +1,6 @@
-"""Run a plan in compiled code. See `instructions` for its format.
+"""The interpreter that runs a graph's encoded instructions on the CPU, compiled by Numba.
+
+`instructions` has the format.
 
 Every element of a result is computed by one unit of work, from start to finish. Which thread takes that unit therefore
 cannot change a bit. Nothing here checks bounds: the planner derives all addresses from a checked graph.
@@ -360,11 +362,14 @@ def _work(kind: int, words: Words, slots: Words, unit: int, scratch: int, regist
 
 @_inlined
 def take_part(code: Words, slots: Words, counters: int, scratch: int, registers: Words) -> None:
-    """Take part in running `code`. Any number of threads may call this with the same first three arguments.
+    """Run a graph's encoded instructions in the calling thread, sharing the work with any other threads that call this.
+
+    All threads pass the same first three arguments. They claim units of work from each instruction, and wait until all
+    of its units are finished before they begin the next.
 
     Args:
         code: The instructions.
-        slots: The address of each slot.
+        slots: The address of each buffer that the instructions name.
         counters: The address of two int64 zeros for each instruction, which count its claimed and its finished units.
         scratch: The address of this thread's SCRATCH_BYTES.
         registers: This thread's table of the shape (REGISTERS, 2).
@@ -381,6 +386,8 @@ def take_part(code: Words, slots: Words, counters: int, scratch: int, registers:
                 _work(kind, code[at + HEADER : at + length], slots, unit, scratch, registers)
             fetch_and_add(finished, end - first)
             first = fetch_and_add(claimed, grain)
+        # The next instruction may read any result of this one. Most waits last microseconds, far less than a lock would
+        # take.
         spins = 0
         while read_atomically(finished) < units:
             spins += 1
@@ -406,3 +413,4 @@ def _entry_point() -> Callable[[Words, Words, int, int, Words], None]:
 
 
 run = _entry_point()
+"""The compiled entry point through which Python runs a graph's instructions, without the GIL. See `take_part`."""

@@ -1,11 +1,13 @@
-"""Translate a graph into instructions, for any target.
+"""Translate a graph into instructions with fixed addresses, for a CPU, a browser or a GPU.
 
 Three things make the result faster than running node by node. Chains of elementwise nodes become one instruction, whose
 intermediate results never leave the cache. An operand of several matrix products is quantized once, and a frozen weight
-once for all runs. And all other results share one arena, so that a run allocates nothing.
+once for all runs. And all other results share one buffer, the arena, so that a run allocates nothing.
 
 Where memory is short, frozen weights are not kept in quantized form. Each product then quantizes its weight again, a
 strip of rows at a time, straight from the 16 bits in which it is stored.
+
+Instructions name each buffer by a number, its *slot*. The classes in `Slot` tell an executor what to put there.
 """
 
 import weakref
@@ -58,14 +60,14 @@ _MIN_STRIP_PANELS = 16  # a narrower strip of a transposed weight would use only
 
 @dataclass(frozen=True)
 class Input:
-    """The slot of an array that the graph reads, or of the codes of a compact weight."""
+    """Tells an executor to supply, as one buffer of a planned graph, the input `name` as it is stored."""
 
     name: str
 
 
 @dataclass(frozen=True)
 class Total:
-    """The slot of the array to which an output is added."""
+    """Tells an executor to supply, as one buffer of a planned graph, the array to which the output `name` is added."""
 
     name: str
     dtype: DType
@@ -73,41 +75,50 @@ class Total:
 
 @dataclass(frozen=True)
 class PackedWeight:
-    """The slot of a frozen input in quantized form. The node of `view` is 0, so that graphs can share it."""
+    """Tells an executor to supply a `view` of the frozen input `name`, quantized once for all matrix products.
+
+    The `node` of the view is always 0, so that different graphs can share the buffer.
+    """
 
     name: str
     view: View
 
     @property
     def nbytes(self) -> int:
-        """The size of the slot."""
+        """The bytes that the quantized weight takes."""
         return packed_bytes(self.view)
 
     def code(self, encoding: Encoding) -> Array:
-        """Return the one instruction that fills the slot. Its own slots are the stored weight and the result."""
+        """Return the encoded instruction that quantizes this weight, given the `encoding` in which it is stored.
+
+        The instruction reads the stored weight from buffer 0, and writes to buffer 1.
+        """
         matrix = Elements(Place(0, 4 * self.view.offset), self.view, ENCODINGS.index(encoding))
         return np.array(encode(Pack(matrix, Place(1, 0))), np.int64)
 
 
 @dataclass(frozen=True)
 class WidenedWeight:
-    """The slot of a compact weight as float32, for the rare one that is read by more than products and lookups."""
+    """Tells an executor to supply a float32 copy of the frozen input `name`, which is stored in 16 bits.
+
+    Only the rare weight that is read by anything but matrix products and lookups needs such a copy.
+    """
 
     name: str
     nbytes: int
 
 
 DerivedWeight = PackedWeight | WidenedWeight
-"""A slot that an executor fills once, and keeps for all runs."""
+"""A buffer that an executor computes once from a frozen weight, and keeps for all runs."""
 Slot = Input | Total | DerivedWeight
 
 
 class Target(NamedTuple):
-    """What a plan must respect.
+    """How the device for which a graph is planned treats frozen weights in matrix products.
 
     Attributes:
-        cache_weights: Whether the frozen operands of products have slots in packed form.
-        strip_bytes: Otherwise, about how much of one is packed at a time.
+        cache_weights: Whether each such weight is quantized once, and kept in a buffer of its own.
+        strip_bytes: Otherwise, about how many bytes of a weight are quantized at a time.
     """
 
     cache_weights: bool
@@ -116,12 +127,12 @@ class Target(NamedTuple):
 
 @dataclass(frozen=True)
 class Layout:
-    """The memory to which the instructions of one graph refer.
+    """The buffers that an executor must supply to run the instructions of one graph.
 
     Attributes:
-        literals: The content of the slot LITERALS.
-        slots: The meaning of each slot after LITERALS.
-        arena_bytes: The size of the slot ARENA.
+        literals: The graph's scalar constants, which are the buffer LITERALS.
+        slots: What each buffer after LITERALS must hold, such as an input or an output.
+        arena_bytes: The size of the buffer ARENA, which holds the intermediate results.
     """
 
     literals: Array
@@ -131,13 +142,13 @@ class Layout:
 
 @dataclass(frozen=True)
 class ExecutionPlan(Layout):
-    """The instructions of one graph for the machine, and their memory.
+    """A graph translated for the CPU's interpreter: its encoded instructions, and the buffers that they need.
 
     Attributes:
-        code: The instructions as int64 `instructions`, which take a fraction of the memory of their objects.
-        instructions: Their number.
-        chains: The elementwise chains that are worth compiling, those with the most work first. Each has the indices
-            in `code` at which an executor puts the address of its compiled function.
+        code: The instructions as int64 words, which take a fraction of the memory of their objects.
+        instructions: The number of instructions.
+        chains: The elementwise loops that are worth compiling, those with the most work first. Each has the indices in
+            `code` at which an executor puts the address of its compiled function.
     """
 
     code: Array
@@ -145,7 +156,11 @@ class ExecutionPlan(Layout):
     chains: Mapping[Chain, Sequence[int]]
 
     def portable_code(self) -> Array:
-        """Return a copy of `code` for another process, such as a browser, without any address of a compiled chain."""
+        """Return a copy of the encoded instructions for another process, such as a browser.
+
+        Addresses of loops that were compiled in this process are cleared, so that the other process interprets those
+        loops.
+        """
         code = self.code.copy()
         for indices in self.chains.values():
             code[indices] = 0
@@ -156,7 +171,15 @@ _plans: weakref.WeakKeyDictionary[Graph, dict[Hashable, ExecutionPlan]] = weakre
 
 
 def plan(graph: Graph, encodings: Mapping[str, Encoding], *, cache_weights: bool = True) -> ExecutionPlan:
-    """Return a graph's plan for a CPU, which is cached while the graph exists. See `backends.memory_bytes`."""
+    """Translate a graph into instructions for the CPU's interpreter.
+
+    The result is cached for as long as the graph exists.
+
+    Args:
+        graph: The computation.
+        encodings: How each frozen input is stored, by name. All other inputs may change between runs.
+        cache_weights: Whether the executor keeps the frozen operands of matrix products in quantized form.
+    """
     frozen = {name: encodings[name] for name in graph.inputs if name in encodings}
     key = (frozenset(frozen.items()), cache_weights)
     known = _plans.setdefault(graph, {})
@@ -168,13 +191,13 @@ def plan(graph: Graph, encodings: Mapping[str, Encoding], *, cache_weights: bool
 def translate(
     graph: Graph, frozen: Mapping[str, Encoding], target: Target, emit: Callable[[Instruction], None]
 ) -> Layout:
-    """Pass the instructions of a graph to `emit`, in order, and return the memory that they need.
+    """Translate a graph into instructions, pass each to `emit` in order, and return the buffers that they need.
 
     Args:
         graph: The computation.
-        frozen: The encoding of each input that never changes.
-        target: The limits of the device.
-        emit: Renders one instruction for the device.
+        frozen: How each input that never changes is stored, by name.
+        target: How the device treats frozen weights.
+        emit: Converts one instruction to the device's own format.
     """
     return _Planner(graph, frozen, target, emit).plan()
 
@@ -231,7 +254,11 @@ def _fuse(graph: Graph) -> dict[int, list[int]]:
 
 
 def read_as_float32(graph: Graph) -> set[int]:
-    """Return the nodes that are read by anything but a product or a lookup, which alone can read compact weights."""
+    """Return the indices of a graph's nodes whose results must be in memory as 32-bit elements.
+
+    Those are the nodes that anything but a matrix product or a lookup reads, since only these two can read 16-bit
+    weights.
+    """
     nodes = {view.node for view in graph.outputs.values()}
     for node in graph.nodes:
         if node.operator not in (Operator.MATMUL, Operator.GATHER):
@@ -279,6 +306,8 @@ class _Planner:
             self._reads[view.node] += 1
         for node in self._nodes:
             for view in node.operands:
+                # Products that read the same view share its quantized form, so the node itself is read only once, to
+                # quantize it.
                 if node.operator is not Operator.MATMUL or view not in self._reads:
                     self._reads[view.node] += 1
                 if node.operator is Operator.MATMUL:

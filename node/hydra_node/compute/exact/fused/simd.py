@@ -34,12 +34,15 @@ FOUR_INTS = ir.VectorType(_INT32, 4)
 WORD = _INT64
 VECTOR_TYPES = {DType.FLOAT: FLOATS, DType.INT: INTS}
 CHAIN_SIGNATURE = ir.FunctionType(ir.VoidType(), [WORD] * 3)
-"""The type of the functions that `jit` compiles."""
+"""The LLVM type of the elementwise loops that `jit` compiles.
+
+They take a table of operands, a row count and a column count.
+"""
 
 AVX512 = "+avx512bw"
-"""The feature by which `target_has` recognizes AVX-512 with instructions for int16."""
+"""The processor feature by which `target_has` recognizes AVX-512 with instructions for int16."""
 WEBASSEMBLY = "+simd128"
-"""The feature by which `target_has` recognizes the build for browsers."""
+"""The processor feature by which `target_has` recognizes that the kernels are being compiled for browsers."""
 
 _ARITHMETIC = {"+": "add", "-": "sub", "*": "mul", "/": "div"}
 _BITWISE = {"&": "and_", "|": "or_", "^": "xor", "<<": "shl", ">>": "ashr"}
@@ -55,7 +58,10 @@ _PAIR_INSTRUCTIONS = (
 
 @final
 class Register(Expression):
-    """A vector, or an int64 that counts or holds an address."""
+    """A value in LLVM code that is being generated: a SIMD vector, or an int64 that is a count or an address.
+
+    Each operation on it emits an LLVM instruction, and returns the register that holds the result.
+    """
 
     def __init__(self, builder: Any, value: Any) -> None:
         self.builder = builder
@@ -67,7 +73,10 @@ class Register(Expression):
         return self.value.type in (FLOATS, DOUBLES)
 
     def constant(self, number: float | Sequence[int], of: Any = None) -> Register:
-        """Return `number` in every lane, or one number for each lane, in this register's type unless `of` is given."""
+        """Return an LLVM constant with `number` in every lane, or with one number for each lane.
+
+        Its type is that of this register, unless the LLVM type `of` is given.
+        """
         of = of or self.value.type
         if of == FLOATS and not isinstance(number, Sequence):
             number = float(np.float32(number))
@@ -119,7 +128,7 @@ class Register(Expression):
         return self.convert("zext", INTS)
 
     def convert(self, instruction: str, to: Any) -> Register:
-        """Apply an LLVM conversion, such as "sitofp" or "bitcast"."""
+        """Emit the LLVM conversion `instruction`, such as "sitofp" or "bitcast", of this value to the type `to`."""
         return self._emit(instruction, self.value, to)
 
     def apply(self, name: ExactFunction) -> Register:
@@ -127,19 +136,25 @@ class Register(Expression):
         return self._call(f"llvm.{name}.v{LANES}{suffix}", self.value.type, self.value)
 
     def shuffle(self, other: Register, lanes: Sequence[int]) -> Register:
-        """Pick lanes from this vector followed by `other`."""
+        """Emit a shuffle, whose result has the given `lanes` of the concatenation of this vector and `other`."""
         mask = ir.Constant(ir.VectorType(_INT32, len(lanes)), list(lanes))
         return self._emit("shuffle_vector", self.value, other.value, mask)
 
     def load(self, of: Any, mask: Register | None = None) -> Register:
-        """Read from this address. With a `mask`, which needs INTS, the memory of the other lanes is not touched."""
+        """Emit a load of a value of the LLVM type `of` from the address in this register.
+
+        With a `mask`, which needs the type INTS, the memory of the other lanes is not touched.
+        """
         pointer = self.builder.inttoptr(self.value, of.as_pointer())
         if mask is None:
             return Register(self.builder, self.builder.load(pointer, align=1, typ=of))
         return self._call(f"llvm.masked.load.v{LANES}i32.p0", of, pointer, _INT32(4), mask.value, ir.Constant(of, None))
 
     def store(self, content: Register, mask: Register | None = None) -> None:
-        """Write to this address. With a `mask`, which needs INTS, the memory of the other lanes is not touched."""
+        """Emit a store of `content` to the address in this register.
+
+        With a `mask`, which needs the type INTS, the memory of the other lanes is not touched.
+        """
         pointer = self.builder.inttoptr(self.value, content.value.type.as_pointer())
         if mask is None:
             self.builder.store(content.value, pointer, align=4)
@@ -149,23 +164,26 @@ class Register(Expression):
             )
 
     def prefetch(self) -> None:
-        """Start to fetch this address into the second-level cache. An invalid address is ignored."""
+        """Emit a prefetch of the address in this register into the second-level cache.
+
+        An invalid address is ignored.
+        """
         pointer = self.builder.inttoptr(self.value, ir.PointerType())
         reading, second_level, data = _INT32(0), _INT32(2), _INT32(1)
         self._call("llvm.prefetch.p0", ir.VoidType(), pointer, reading, second_level, data)
 
     def first_lanes(self) -> Register:
-        """Return a mask that is set in as many leading lanes as this integer counts."""
+        """Return a vector mask whose first n lanes are set, where n is the integer in this register."""
         return self.broadcast() > self.constant(list(range(LANES)), INTS)
 
     def broadcast(self) -> Register:
-        """Repeat the low 32 bits of this integer in every lane."""
+        """Return a vector that has the low 32 bits of this integer in every lane."""
         word = self.value if self.value.type == _INT32 else self.builder.trunc(self.value, _INT32)
         first = self._emit("insert_element", self.constant(0, INTS).value, word, _INT32(0))
         return first.shuffle(first, [0] * LANES)
 
     def load_repeated(self, of: Any) -> Register:
-        """Read one element from this address into every lane."""
+        """Emit a load of one element from the address in this register into all lanes of the vector type `of`."""
         return self.load(_INT32).broadcast().convert("bitcast", of)
 
     def first_lane(self) -> Register:
@@ -178,37 +196,43 @@ class Register(Expression):
 
 
 class Variable:
-    """A register that a loop carries from one iteration to the next."""
+    """A mutable variable in generated LLVM code, with which a loop carries a value from one iteration to the next."""
 
     def __init__(self, initial: Register) -> None:
         self._builder = initial.builder
         self._slot = cgutils.alloca_once_value(initial.builder, initial.value)
 
     def get(self) -> Register:
-        """Return the current content."""
+        """Emit a read of the variable, and return the register with its value at that point of the generated code."""
         return Register(self._builder, self._builder.load(self._slot))
 
     def set(self, content: Register) -> None:
-        """Replace the content."""
+        """Emit an assignment of `content` to the variable."""
         self._builder.store(content.value, self._slot)
 
 
 @contextlib.contextmanager
 def loop(count: Register, start: Register | int = 0) -> Iterator[Register]:
-    """Repeat the block at run time for each index from `start` to `count`."""
+    """Emit a loop from `start` up to `count`, exclusive.
+
+    The code that the `with` block emits is its body. Yields the index.
+    """
     first = start.value if isinstance(start, Register) else _INT64(start)
     with cgutils.for_range(count.builder, count.value, start=first) as state:
         yield Register(count.builder, state.index)
 
 
 def only_if(condition: Register) -> contextlib.AbstractContextManager[None]:
-    """Run the block only if a comparison of two integers holds at run time."""
+    """Emit a branch: the code that the `with` block emits runs only if `condition`, an integer comparison, holds."""
     block: contextlib.AbstractContextManager[None] = condition.builder.if_then(condition.value)
     return block
 
 
 def switch(selector: Register, cases: Sequence[int]) -> Iterator[int]:
-    """Yield each case. What the caller emits for it runs only if `selector` has that value."""
+    """Emit a switch statement, and yield each of the `cases`.
+
+    The code that the caller emits after receiving a case runs only if `selector` has that value.
+    """
     builder = selector.builder
     end = builder.append_basic_block()
     jump = builder.switch(selector.value, end)
@@ -222,7 +246,7 @@ def switch(selector: Register, cases: Sequence[int]) -> Iterator[int]:
 
 
 def join(parts: Sequence[Register]) -> Register:
-    """Concatenate a power of two of equal vectors."""
+    """Emit code that concatenates SIMD vectors of equal type into one. Their number must be a power of two."""
     if len(parts) == 1:
         return parts[0]
     left, right = join(parts[: len(parts) // 2]), join(parts[len(parts) // 2 :])
@@ -238,12 +262,17 @@ def target_has(feature: str) -> bool:
 
 
 def add_pair_products(sums: Sequence[Register], factors: Register, columns: Register) -> list[Register]:
-    """Return the int32 `sums` after two more terms of a matrix product.
+    """Emit the innermost step of a quantized matrix product, which adds two more terms to each of some int32 sums.
+
+    It uses the processor's instruction for dot products of int16 where there is one.
 
     Args:
         sums: One vector for each row of the product.
         factors: The address of one pair of int16 for each row.
         columns: A pair of int16 in each lane. A lane of a sum grows by the dot product of this pair with its row's.
+
+    Returns:
+        The new sums.
     """
     for feature, name, width in _PAIR_INSTRUCTIONS:
         if target_has(feature):
@@ -276,7 +305,11 @@ def _dot_pairs(instruction: str, width: int, left: Register, right: Register) ->
 
 
 def kernel(emit: Callable[..., Register | None], result: Any = types.none) -> Callable[..., Any]:
-    """Make a function of registers callable from Numba code, with int64 arguments."""
+    """Decorate a function that emits LLVM code from `Register`s, so that Numba code can call it with int64 arguments.
+
+    The function runs at compile time, and its code is inlined at the call. `result` is the Numba type of what it
+    returns.
+    """
     parameters = [types.int64] * len(inspect.signature(emit).parameters)
 
     class Template(ConcreteTemplate):  # type: ignore[misc]

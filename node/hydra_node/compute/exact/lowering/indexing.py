@@ -1,4 +1,4 @@
-"""Reading and writing at computed positions.
+"""Lowerings of the torch operators that read or write at computed positions: embeddings, gather, scatter and indexing.
 
 Where torch raises an error for a position that does not exist, a graph reads zero and drops the write. Where torch
 leaves open which of several writes to one position wins, a graph writes their mean.
@@ -28,7 +28,7 @@ Indices = Sequence[Value | None]
 
 
 def flat_position(coordinates: Sequence[Value], shape: Shape) -> Value:
-    """Return the row-major position of coordinates in `shape`, or -1 if any is out of range."""
+    """Convert traced `coordinates`, one tensor per axis of `shape`, to row-major indices, or -1 if out of range."""
     position = coordinates[0]
     exists = (position >= 0) & (position < shape[0])
     for coordinate, length in zip(coordinates[1:], shape[1:], strict=True):
@@ -38,7 +38,12 @@ def flat_position(coordinates: Sequence[Value], shape: Shape) -> Value:
 
 
 def write_rows(table: Value, index: Value, rows: Value, accumulate: bool = False) -> Value:
-    """Return `table` (n, ...) with `rows` added to, or put in place of, its rows `index`."""
+    """Return a traced copy of `table` (n, ...) in which `rows` replace the rows at `index`.
+
+    With `accumulate`, they are added to those rows instead.
+
+    If several rows replace the same one, it gets their mean.
+    """
     length = table.shape[0]
     sums = scatter_add(rows.to(table.kind), index, length)
     if accumulate:

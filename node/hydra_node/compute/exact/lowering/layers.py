@@ -1,4 +1,4 @@
-"""Linear layers, normalization and the cross-entropy loss."""
+"""Lowerings of torch's matrix products, of layer and batch normalization, and of the cross-entropy loss."""
 
 import enum
 from collections.abc import Sequence
@@ -22,7 +22,10 @@ class _Reduction(enum.IntEnum):
 
 
 def requested(gradients: Sequence[Value], mask: Sequence[bool]) -> Gradients:
-    """Keep the gradients that autograd asks for. The nodes of the others never reach the graph."""
+    """Return the `gradients` of a backward operator, with None for each that autograd's `mask` does not ask for.
+
+    The nodes of those gradients never reach the graph.
+    """
     return tuple(gradient if wanted else None for gradient, wanted in zip(gradients, mask, strict=True))
 
 
@@ -89,12 +92,12 @@ def layer_norm_backward(
 
 
 def per_channel(vector: Value, like: Value) -> Value:
-    """Shape a vector so that it broadcasts along the second axis of `like`."""
+    """Reshape a `vector` with one value per channel so that it broadcasts along axis 1, the channels, of `like`."""
     return vector.reshape((-1,) + (1,) * (like.rank - 2))
 
 
 def sum_per_channel(values: Value) -> Value:
-    """Add over all axes but the second."""
+    """Return the sum for each channel of a tensor (samples, channels, ...), over all other axes."""
     return total(values, [0, *range(2, values.rank)])
 
 

@@ -1,4 +1,4 @@
-"""Arithmetic, comparisons and activation functions."""
+"""Lowerings of torch's elementwise operators: arithmetic, comparisons and activation functions."""
 
 import math
 import operator
@@ -152,6 +152,7 @@ def sigmoid(values: Value) -> Value:
 @lowers("tanh")
 def tanh(values: Value) -> Value:
     square = values * values
+    # Near zero, the formula subtracts two nearly equal numbers and loses most digits, so a short series takes over.
     return where(square < _SMALL * _SMALL, values * (1 - square * (1 / 3)), 1 - 2 / (exp(values * 2) + 1))
 
 

@@ -1,4 +1,7 @@
-"""Random numbers as a hash of a sample's key, so that they do not depend on the machine or on a sample's row."""
+"""Lowerings of torch's random operators, such as dropout.
+
+The numbers are a hash of each sample's key, so they depend neither on the machine nor on the sample's row in a batch.
+"""
 
 import math
 from typing import Any
@@ -21,10 +24,11 @@ def _mix(bits: Value) -> Value:
 
 
 class KeyedRandom:
-    """The random operators of one trace, for a batch of `samples` with one key each.
+    """Translates torch's random operators during one trace, into hashes of the graph's input "key".
 
-    The draws are numbered, and the seed of torch's generator holds the next number. Code that rewinds the generator,
-    as activation checkpointing does for the backward pass, therefore gets the same draws again.
+    `samples` is the size of the batch. The draws are numbered, and the seed of torch's generator holds the next number.
+    Code that rewinds the generator, as activation checkpointing does for the backward pass, therefore gets the same
+    draws again.
     """
 
     def __init__(self, builder: Builder, samples: int) -> None:
@@ -33,7 +37,7 @@ class KeyedRandom:
         self._draws: set[int] = set()
 
     def operators(self) -> dict[str, Lowering]:
-        """Return the lowerings by ATen name, like `OPERATORS`."""
+        """Return the functions that translate torch's random operators into graph nodes, by their ATen names."""
         return {
             "rand": self._uniform,
             "randn": self._normal,

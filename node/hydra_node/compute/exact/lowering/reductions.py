@@ -1,4 +1,4 @@
-"""Sums, extremes and other statistics over axes."""
+"""Lowerings of the torch operators that reduce along axes: sums, extremes, statistics and softmax."""
 
 import math
 from collections.abc import Sequence
@@ -9,7 +9,7 @@ from hydra_node.compute.exact.lowering.pointwise import maximum, minimum
 from hydra_node.compute.exact.lowering.registry import lowers
 
 Axes = int | Sequence[int] | None
-"""One axis or several. None and an empty list mean all of them."""
+"""The axis or axes along which to reduce. None and an empty list mean all of them."""
 
 
 def _axes(values: Value, axes: Axes) -> list[int]:
@@ -65,6 +65,7 @@ def amin(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
 
 
 def _reverse_order(values: Value) -> Value:
+    # Negating the smallest int32 would overflow. Inverting its bits reverses the order just as well.
     return -values if values.kind is ValueKind.FLOAT else ~values
 
 
@@ -77,13 +78,17 @@ def any_of(values: Value, axes: Axes = None, keepdim: bool = False) -> Value:
 
 @lowers("argmax")
 def argmax(values: Value, axis: int | None = None, keepdim: bool = False) -> Value:
-    """Return the first position of the largest element, or of a NaN."""
+    """Return the index of the first largest element along `axis`, or in the flattened tensor.
+
+    A NaN counts as the largest.
+    """
     if axis is None or not values.rank:
         return argmax(values.reshape((-1,)), 0).reshape([1] * values.rank if keepdim else [])
     axis = values.axis(axis)
     length = values.shape[axis]
     positions = values.builder.range(length, values.rank - 1 - axis)
     is_largest = equal(values, values.max([axis])) | ~equal(values, values)
+    # Counting positions from the end makes the maximum select the first of several equal elements.
     return length - amax(where(is_largest, length - positions, 0), axis, keepdim)
 
 
@@ -112,7 +117,7 @@ def smallest(values: Value, axis: int | Value | None = None, keepdim: bool = Fal
 
 @lowers("cumsum")
 def cumulative_sum(values: Value, axis: int) -> Value:
-    """Add shifted copies at doubling distances (Hillis and Steele 1986)."""
+    """Return the running sums along `axis`, like `torch.cumsum`, by adding shifted copies (Hillis and Steele 1986)."""
     sums = values.to(max(values.kind, ValueKind.INT))
     length = _count(values, axis)
     distance = 1
@@ -131,7 +136,7 @@ def softmax(values: Value, axis: int, _half_to_float: bool = False) -> Value:
 
 @lowers("_safe_softmax")
 def safe_softmax(values: Value, axis: int, _dtype: object = None) -> Value:
-    """Like `softmax`, but a row that is masked entirely gives zeros."""
+    """Return the softmax along `axis`, with zeros instead of NaN for a row in which every element is minus infinity."""
     peak = values.max([axis])
     is_masked = equal(peak, -math.inf)
     weights = (values - where(is_masked, 0.0, peak)).apply(Operator.EXP)

@@ -1,4 +1,4 @@
-"""The tables of supported ATen operators, by name."""
+"""The tables that map the name of each supported ATen operator to the function that expresses it as graph nodes."""
 
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -7,15 +7,21 @@ Lowering = Callable[..., Any]
 _Function = TypeVar("_Function", bound=Lowering)
 
 OPERATORS: dict[str, Lowering] = {}
-"""Operators that compute new tensors from tensors."""
+"""The lowering of each torch operator that computes new tensors from tensors, by its ATen name."""
 VIEWS: dict[str, Lowering] = {}
-"""Operators whose result shares its elements with their first argument, so that writing to one changes both."""
+"""The lowering of each torch operator whose result shares its elements with its first argument, by its ATen name."""
 FACTORIES: dict[str, Lowering] = {}
-"""Operators without a tensor argument. They first receive the `Builder`, and the requested `ValueKind` or None."""
+"""The lowering of each torch operator that creates a tensor from no other, such as `zeros`, by its ATen name.
+
+These functions first receive the `Builder`, and the requested `ValueKind` or None.
+"""
 
 
 def lowers(*names: str, table: dict[str, Lowering] = OPERATORS) -> Callable[[_Function], _Function]:
-    """Register a function for all overloads of the named ATen operators."""
+    """Return a decorator that registers a function as the translation of the named ATen operators into graph nodes.
+
+    The function serves all overloads of those operators, and is entered into `table`.
+    """
 
     def register(function: _Function) -> _Function:
         table.update(dict.fromkeys(names, function))

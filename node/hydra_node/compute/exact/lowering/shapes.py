@@ -1,4 +1,4 @@
-"""Views, constant tensors, and operators that only move elements."""
+"""Lowerings of torch's views, of constant tensors, and of the operators that only move elements."""
 
 import math
 from collections.abc import Sequence
@@ -16,7 +16,10 @@ def identity(values: Value) -> Value:
 
 @lowers("as_strided", table=VIEWS)
 def as_strided(values: Value, shape: Sequence[int], strides: Sequence[int], offset: int | None = None) -> Value:
-    """Every traced tensor reports itself as contiguous, so that is the layout to which `strides` refer."""
+    """Return a view with the given shape, strides and offset, like `torch.as_strided`.
+
+    Every traced tensor reports itself as contiguous, so that is the layout to which `strides` refer.
+    """
     return values.contiguous().strided(shape, strides, offset or 0)
 
 
@@ -36,7 +39,11 @@ def transpose(values: Value, first: int, second: int) -> Value:
 
 @lowers("t", table=VIEWS)
 def transpose_matrix(values: Value) -> Value:
-    """Transpose a product by swapping its factors, so that a weight's gradient is laid out like the weight."""
+    """Transpose a traced matrix, like `Tensor.t`.
+
+    The result of a matrix product is transposed by swapping its factors, so that a weight's gradient is laid out like
+    the weight.
+    """
     source = values.builder.nodes[values.view.node]
     if source.operator is Operator.MATMUL and source.shape == (1, *values.shape) and values.view.is_all_of(source):
         left, right = (Value(values.builder, view, ValueKind.FLOAT) for view in source.operands)

@@ -1,7 +1,7 @@
-"""Convolution, max pooling and bicubic interpolation, in any number of dimensions.
+"""Lowerings of the torch operators that slide a kernel over images: convolution, max pooling and bicubic interpolation.
 
 Images are kept with their channels last, so that a pixel is one row of a table. The forward pass gathers the rows of
-each window, and the backward pass scatters them back (Chellapilla et al. 2006).
+each sliding window, and the backward pass scatters them back (Chellapilla et al. 2006).
 """
 
 import functools
@@ -209,7 +209,7 @@ def _max_pool_backward(count: int, gradient: Value, images: Value, *settings: An
 
 
 Taps = list[list[tuple[int, float]]]
-"""A linear map along one axis: for each position of the result, the positions that it reads and their weights."""
+"""The weights of a resampling along one axis: for each output position, the inputs that it reads, with weights."""
 
 
 def _tables(builder: Builder, taps: Taps, rank: int) -> tuple[Value, Value]:
@@ -244,7 +244,10 @@ def _bicubic_maps(shape: Sequence[int], size: Sequence[int], options: Sequence[A
 
 @lowers("upsample_bicubic2d")
 def bicubic(images: Value, size: Sequence[int], *options: Any) -> Value:
-    """Resize images. Vision transformers fit their tables of positions to a photo's size in this way."""
+    """Resize traced images (samples, channels, height, width) to `size` by bicubic interpolation.
+
+    Vision transformers fit their tables of position embeddings to a photo's size in this way.
+    """
     for axis, taps in enumerate(_bicubic_maps(images.shape, size, options), start=-2):
         positions, weights = _tables(images.builder, taps, images.rank)
         images = total(gather(images.move(axis, 0), positions) * weights, 0).move(0, axis)

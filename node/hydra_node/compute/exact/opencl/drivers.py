@@ -21,7 +21,7 @@ _MAX_MESSAGE = 600  # a failed build quotes the compiler's whole log
 
 @dataclass(frozen=True)
 class Device:
-    """What a driver says about a device.
+    """An OpenCL device, such as a GPU, with the capabilities and limits that its driver reports.
 
     Attributes:
         handle: pyopencl's object.
@@ -41,7 +41,7 @@ class Device:
 
 
 def devices() -> dict[str, Device]:
-    """Return the devices of all drivers that work, by names such as "opencl:0"."""
+    """Return the OpenCL devices of all working drivers on this machine, by names such as "opencl:0"."""
     found: list[Device] = []
     with suppress(cl.Error):  # OpenCL reports it as an error that there is no driver, or that one has no device
         for platform in cl.get_platforms():
@@ -51,7 +51,10 @@ def devices() -> dict[str, Device]:
 
 
 def find(name: str) -> Device:
-    """Return the device of a name. Raises DeviceError if there is none."""
+    """Return the OpenCL device with a name such as "opencl:0".
+
+    Raises DeviceError if this machine has none of that name.
+    """
     found = devices()
     if name not in found:
         raise DeviceError(f"there is no device {name}", remedy="to list this machine's, run: hydra-node doctor")
@@ -60,7 +63,7 @@ def find(name: str) -> Device:
 
 @contextmanager
 def failures() -> Iterator[None]:
-    """Turn any error of a driver, and any lack of memory, into a DeviceError."""
+    """Turn any error of an OpenCL driver inside the block, and any lack of memory, into a DeviceError."""
     try:
         yield
     except (cl.Error, MemoryError) as error:

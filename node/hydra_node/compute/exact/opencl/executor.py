@@ -1,4 +1,4 @@
-"""Give a schedule its buffers and its kernels, and put it into a device's queue."""
+"""The executor that runs graphs on a GPU: it compiles kernels, allocates buffers, and enqueues the launches."""
 
 import struct
 import weakref
@@ -17,13 +17,16 @@ from hydra_node.compute.exact.opencl.renderer import GROUP, Chain, KernelLaunch,
 from hydra_node.compute.exact.weights import Frozen, encodings_of, stored_array, widen
 
 MAX_SOURCE = 1 << 20
-"""Characters in all chains of one model, which bounds how long a stranger can keep the compiler busy."""
+"""The most characters of generated OpenCL source for one model, which bounds how long a job occupies the compiler."""
 _MAX_BUFFER_BYTES = 1 << 33  # kernels count elements in 32 bits
 _LEADING_PARAMETERS = 2  # `table` and `at`
 
 
 class OpenCLExecutor(Executor):
-    """Runs graphs on an OpenCL device, which keeps the frozen weights and the largest arena. Create it with `on`."""
+    """Runs graphs on an OpenCL device, such as a GPU. Create it with `on`.
+
+    The frozen weights and the buffer for intermediate results stay in the device's memory between runs.
+    """
 
     def __init__(self, frozen: Mapping[str, Frozen], name: str, limits: drivers.Device, queue: Any) -> None:
         super().__init__(frozen, name)
@@ -39,10 +42,10 @@ class OpenCLExecutor(Executor):
 
     @classmethod
     def on(cls, name: str, frozen: Mapping[str, Frozen]) -> Self:
-        """Open a device, and compile the shared kernels for it.
+        """Open the OpenCL device `name`, compile the shared kernels, and return an executor with `frozen` weights.
 
         Raises:
-            DeviceError: The device does not exist, or cannot run them.
+            DeviceError: The device does not exist, or cannot compile the kernels.
         """
         device = drivers.find(name)
         with drivers.failures():

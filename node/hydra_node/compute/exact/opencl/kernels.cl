@@ -41,7 +41,7 @@ kernel void pack(global const uint *table, uint at, global const int *codes, glo
   global int *packed = result + p.result + packed_at(batch, m.rows, m.depth, top, block);
 
   for (uint i = item; i < LANES * BLOCK; i += GROUP) {
-    // Neighbouring items read neighbouring elements, whichever way the matrix lies.
+    // Neighboring items read neighboring elements, whichever way the matrix lies.
     uint row = m.stride == 1 ? i / BLOCK : i % LANES;
     uint column = m.stride == 1 ? i % BLOCK : i / LANES;
     int bits = 0;

@@ -1,8 +1,9 @@
-"""Turn a graph's instructions into launches of kernels.
+"""Generate the OpenCL source for a graph, and the list of kernel launches that runs it.
 
-A chain of elementwise steps gets a kernel of its own, whose text depends only on its operations and on how they are
-connected. Offsets, sizes and strides go into a table of arguments, and constants stay in memory. All layers of a model
-thus share their kernels, and nothing that a stranger wrote, neither a name nor a number, ever reaches the compiler.
+Matrix products, reductions and lookups use the fixed kernels in `kernels.cl`. A chain of elementwise steps gets a
+kernel of its own, whose text depends only on its operations and on how they are connected. Offsets, sizes and strides
+go into a table of arguments, and constants stay in memory. All layers of a model thus share their kernels, and nothing
+that a stranger wrote, neither a name nor a number, ever reaches the compiler.
 """
 
 import functools
@@ -47,7 +48,7 @@ SIDE = 8
 GROUP = SIDE * SIDE
 """The number of work items in a work group. It is small enough for the registers and the local memory of any GPU."""
 MICRO = 4
-"""The side of the square of results that one work item of a matrix product computes."""
+"""The side of the square of results that one OpenCL work item computes in a matrix product."""
 RANGE = OPCODES[Operator.RANGE, DType.INT]
 
 _F, _I = DType.FLOAT, DType.INT
@@ -118,7 +119,10 @@ class _Variable(functions.Expression):
 
 
 def function_name(opcode: int) -> str:
-    """Return the C function of an opcode other than RANGE. It takes and returns the bits of its values, as int."""
+    """Return the name of the generated OpenCL C function for an elementwise `opcode` other than RANGE.
+
+    Such a function takes and returns the bits of its values, as int.
+    """
     if opcode == CANONICALIZE:
         return "canonicalize"
     operator, dtype = OPERATIONS[opcode]
@@ -127,7 +131,7 @@ def function_name(opcode: int) -> str:
 
 @functools.cache
 def prelude() -> str:
-    """Return what every program starts with: a function for each opcode."""
+    """Return the OpenCL C source that starts every program, with a function for each elementwise operation."""
     parts = ["#pragma OPENCL FP_CONTRACT OFF"]
     for opcode in range(CANONICALIZE + 1):
         if opcode != RANGE:
@@ -137,7 +141,7 @@ def prelude() -> str:
 
 
 def library() -> str:
-    """Return the program of the kernels that all graphs share."""
+    """Return the OpenCL source of the fixed kernels that all graphs share: matrix products, reductions and lookups."""
     constants = {"SIDE": SIDE, "MICRO": MICRO, "LANES": LANES, "BLOCK": BLOCK}
     constants["MIN_PEAK_BITS"] = functions.MIN_PEAK_BITS
     constants |= {encoding.name: index for index, encoding in enumerate(ENCODINGS)}
@@ -175,24 +179,27 @@ def _combine() -> str:
 
 
 class Chain(NamedTuple):
-    """The kernel of a `Map`, apart from its name."""
+    """The generated OpenCL kernel of an elementwise instruction: its number of buffer parameters, and its body in C."""
 
     buffers: int
     body: str
 
     def source(self, name: str) -> str:
-        """Return the kernel in OpenCL C. It needs `prelude`."""
+        """Return the OpenCL C source of this kernel as a function called `name`.
+
+        The program must start with `prelude`.
+        """
         parameters = "".join(f", global int *b{index}" for index in range(self.buffers))
         return f"kernel void {name}(global const uint *restrict table, uint at{parameters}) {{\n{self.body}\n}}\n"
 
 
 class KernelLaunch(NamedTuple):
-    """One call of a kernel.
+    """One call of an OpenCL kernel within the run of a graph.
 
     Attributes:
-        kernel: A chain, or the name of a kernel in `kernels.cl`.
-        at: The index at which the kernel's arguments start in the table.
-        buffers: The slots of the buffers that are the kernel's remaining parameters.
+        kernel: A generated elementwise kernel, or the name of a kernel in `kernels.cl`.
+        at: The index at which the kernel's arguments start in the graph's table of arguments.
+        buffers: The numbers of the buffers that are the kernel's remaining parameters.
         items: The work items that it needs. It tolerates more, so that they can be rounded up to whole groups.
     """
 
@@ -204,7 +211,7 @@ class KernelLaunch(NamedTuple):
 
 @dataclass(frozen=True)
 class Schedule:
-    """The launches of one graph in order, their table of arguments as uint32, and their memory."""
+    """A graph for a GPU: its kernel `launches` in order, their `table` of uint32 arguments, and their buffers."""
 
     launches: Sequence[KernelLaunch]
     table: Array
@@ -212,11 +219,11 @@ class Schedule:
 
 
 def render(graph: Graph, frozen: Mapping[str, Encoding]) -> Schedule:
-    """Plan a graph for a device.
+    """Translate a graph into the OpenCL kernel launches that compute it.
 
     Args:
         graph: The computation.
-        frozen: The encoding of each input that never changes.
+        frozen: How each input that never changes is stored, by name.
     """
     renderer = _Renderer()
     # A GPU has little memory and much bandwidth, so weights stay compact and are packed for each product.
