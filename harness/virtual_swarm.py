@@ -326,7 +326,7 @@ class Swarm:
 
     # member events and actions
 
-    def _feed(self, machine: Machine, event: ev.Event) -> None:
+    def _feed(self, machine: Machine, event: ev.MemberEvent) -> None:
         if not machine.alive:
             return
         for action in machine.member.handle(event, self.now):
@@ -351,7 +351,7 @@ class Swarm:
         """Simulate a workload call. Calls on one machine run sequentially."""
         match action:
             case ev.RequestPlan(step, members, telemetry):
-                event: ev.Event = ev.Planned(step, self._plan(step, members, telemetry))
+                event: ev.MemberEvent = ev.Planned(step, self._plan(step, members, telemetry))
                 seconds = 0.0
             case ev.RequestContribution(step, ranges):
                 samples = sum(stop - start for start, stop in ranges)

@@ -33,7 +33,7 @@ from hydra_node.protocol.jobs.job_files import load_spec, swarm_id
 from hydra_node.roles.contributor.admission import find_admission
 from hydra_node.roles.contributor.submit import new_opening
 from hydra_node.roles.participant.datasets import run_with_peers
-from hydra_node.runner.journal import journal_protocol
+from hydra_node.runner.journal import protocol_name
 from hydra_node.session import peer_key
 from hydra_node.session.node import WalletNode
 from tests.support import hosting
@@ -284,7 +284,7 @@ def test_only_seated_trainers_get_a_jobs_samples(group: Group, tmp_path: Path) -
     registration.join(chain, peer_key.wallet_identity(chain), job.number)
     copy = actions.open_job(chain, lifecycle.opening_event(chain.history, job.number).terms, terms)
     validator = registration.committee_peers(chain, job.number).values()
-    journal = (journal_protocol(swarm_id(chain, job.number, 0)), b"\x80")
+    journal = (protocol_name(swarm_id(chain, job.number, 0)), b"\x80")
     assert answers_to(sam, validator, *journal) == {"served"}
     assert "served" not in answers_to(eve, validator, *journal)
     assert_refused(group, eve, samples[-1], least_holders=2)

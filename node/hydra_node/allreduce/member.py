@@ -15,7 +15,7 @@ from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.events import Action, Event, MemberRole
+from hydra_node.allreduce.core.events import Action, MemberEvent, MemberRole
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.messages import Message
 from hydra_node.allreduce.replication.catch_up import CatchUp
@@ -104,7 +104,7 @@ class Member:
 
     # event loop
 
-    def handle(self, event: Event, now: float) -> list[Action]:
+    def handle(self, event: MemberEvent, now: float) -> list[Action]:
         """Process one event, check the timers, and return the actions that the caller must carry out.
 
         Args:
@@ -145,7 +145,7 @@ class Member:
             if not self.replica.drive(now) and not self.context.loopback:
                 return
 
-    def _dispatch(self, event: Event, now: float) -> None:
+    def _dispatch(self, event: MemberEvent, now: float) -> None:
         """Handle a local event. A `Tick` needs no action, since `handle` checks the timers."""
         match event:
             case ev.PeerDown(peer):
@@ -165,7 +165,7 @@ class Member:
             case _:
                 self._on_work_done(event, now)
 
-    def _on_work_done(self, event: Event, now: float) -> None:
+    def _on_work_done(self, event: MemberEvent, now: float) -> None:
         match event:
             case ev.Planned(step, ranges) if self.replica.proposer is not None:
                 self.replica.proposer.planned(step, ranges, now)

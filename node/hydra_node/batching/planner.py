@@ -7,7 +7,7 @@ Workers can lie about their timings, so `TelemetryCheck` compares each report wi
 import math
 import operator
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 import numpy as np
 
@@ -65,11 +65,7 @@ def median(values: FloatArray) -> float:
     return float(np.sort(values)[np.count_nonzero(~np.isnan(values)) // 2])
 
 
-POLICIES: dict[str, Callable[[tuple[int, ...]], BatchPolicy]] = {
-    "equal": EqualPolicy,
-    "waterfill": WaterFillPolicy,
-    "rl": LearnedPolicy,
-}
+POLICIES: dict[str, type[BatchPolicy]] = {"equal": EqualPolicy, "waterfill": WaterFillPolicy, "rl": LearnedPolicy}
 
 MAX_SPEEDUP = 64.0
 MAX_HEAD_START = 0.4  # of the median compute time

@@ -156,9 +156,11 @@ class Journal:
         """
         states = self.states()
         base = max((step for step in states if step <= head_step), default=0)
-        self._prune(state_file(step) for step in states if step < base and step not in keep)
+        outdated = [state_file(step) for step in states if step < base and step not in keep]
         # The step just before the checkpoint proves its place in the swarm's log.
-        self._prune(step_file(step) for step in self._numbers("step") if step < base - 1)
+        outdated += [step_file(step) for step in self._numbers("step") if step < base - 1]
+        for name in outdated:
+            filesystem.discard(self.folder / name)  # a file that a reader holds open stays until the next call
         if base == max(states, default=0) and state.step >= base + interval:
             self.add_state(state)
 
@@ -236,11 +238,6 @@ class Journal:
         names = (name for name in self._names() if name.startswith(f"{kind}-") and FILE_NAME.fullmatch(name))
         return sorted(int(name.rpartition("-")[2]) for name in names)
 
-    def _prune(self, names: Iterable[str]) -> None:
-        """Delete files that only take up space. One that a reader holds open stays until the next checkpoint."""
-        for name in list(names):
-            filesystem.discard(self.folder / name)
-
     def _delete(self, names: Iterable[str]) -> None:
         for name in list(names):
             filesystem.remove(self.folder / name)
@@ -305,7 +302,7 @@ class _Request(msgspec.Struct, frozen=True):
     offset: _Count = 0
 
 
-def journal_protocol(swarm: bytes) -> str:
+def protocol_name(swarm: bytes) -> str:
     """Return the name of the peer-to-peer protocol under which a job's stored steps and checkpoints are served.
 
     `swarm` identifies the job. It is the result of `swarm_id` for the launch number 0.
@@ -331,7 +328,7 @@ def serve_journal(
 
     Args:
         host: The running peer.
-        protocol: The result of `journal_protocol`.
+        protocol: The result of `protocol_name`.
         journal: The files to serve.
         status: Returns what this peer does for the job. The list of checkpoints is filled in from the journal.
         admits: Returns whether a peer may be answered.

@@ -119,8 +119,7 @@ class CertifiedJob:
     """A training job that is loaded for verification, with access to the steps that its validators have certified.
 
     Attributes:
-        job_id: The job's ID.
-        spec: Its training spec.
+        spec: The job's training spec.
         model: Runs the job's program.
         samples: The job's training split.
         head: The certified head: the validators' certificates and restarts so far.
@@ -129,7 +128,6 @@ class CertifiedJob:
         ipfs: Provides the files with the certified steps.
     """
 
-    job_id: int
     spec: TrainingSpec
     model: Model
     samples: SampleSource
@@ -152,7 +150,7 @@ class CertifiedJob:
         model, samples = sandbox.open(ipfs, spec, WorkerOptions(threads=threads))
         head = certified_head_of(client.history, job_id)
         swarms = {launch: swarm_id(client, job_id, launch) for launch in range(1, head.launch + 1)}
-        return cls(job_id, spec, model, samples, head, enrollment_of(client, job_id).wallets, swarms, ipfs)
+        return cls(spec, model, samples, head, enrollment_of(client, job_id).wallets, swarms, ipfs)
 
     def steps(self, first: int, stop: int) -> Iterator[SignedStep]:
         """Download the certified steps from `first` to before `stop`, check their signatures, and yield them. Blocking.

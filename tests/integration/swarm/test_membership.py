@@ -16,7 +16,7 @@ from torch import nn
 from torch.utils.data import TensorDataset
 
 from hydra_node import Swarm
-from hydra_node.allreduce.core.events import Event, Received
+from hydra_node.allreduce.core.events import MemberEvent, Received
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.allreduce.runtime.rendezvous import Rendezvous
 from hydra_node.compute.data.sampler import Sampler
@@ -144,7 +144,7 @@ def test_one_side_yields_if_both_sides_of_a_partition_take_over(monkeypatch: pyt
     cut, founders, seen, feed = set[str](), set[str](), dict[str, int](), Collective._feed
     job = replace(ENDLESS, min_trainers=2)
 
-    def deliver(collective: Collective, event: Event) -> None:
+    def deliver(collective: Collective, event: MemberEvent) -> None:
         me, view = collective._node.peer_id, collective.view
         if view is not None:
             seen[me] = len(view.members)

@@ -22,7 +22,7 @@ from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.events import Action, Event, MemberRole
+from hydra_node.allreduce.core.events import Action, MemberEvent, MemberRole
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS, Roster
 from hydra_node.allreduce.core.record import MembershipView, Ranges
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
@@ -166,7 +166,7 @@ class Simulator:
     def _deliver(self, source: str, target: str, message: msg.Message) -> None:
         self._notify(target, ev.Received(source, message))
 
-    def _notify(self, target: str, event: Event) -> None:
+    def _notify(self, target: str, event: MemberEvent) -> None:
         machine = self.machines.get(target)
         if machine is not None and machine.alive:
             self._feed(machine, event)
@@ -214,7 +214,7 @@ class Simulator:
         if crash.restart_after is not None:
             self._at(crash.restart_after, lambda: self._start(machine.index))
 
-    def _feed(self, machine: Machine, event: Event) -> None:
+    def _feed(self, machine: Machine, event: MemberEvent) -> None:
         if not machine.alive:
             return
         paused = [p.stop for p in self.schedule.pauses if p.peer == machine.index and p.start <= self.now < p.stop]
@@ -271,7 +271,7 @@ class Simulator:
             return
         match action:
             case ev.RequestPlan(step, members, _):
-                event: Event = ev.Planned(step, plan(step, members))
+                event: MemberEvent = ev.Planned(step, plan(step, members))
             case ev.RequestContribution(step, ranges):
                 event = self._compute(machine, step, ranges)
             case ev.Apply() if machine.restore_failed:
@@ -289,17 +289,17 @@ class Simulator:
             machine.reported_digest = event.state_digest
         self._feed(machine, event)
 
-    def _restore(self, machine: Machine, step: int, state: memoryview) -> Event:
+    def _restore(self, machine: Machine, step: int, state: memoryview) -> MemberEvent:
         machine.restore_failed = len(state) != 8 + 4 * SIZE
         if machine.restore_failed:
             return ev.RestoreFailed()
         machine.step, machine.parameters = step, np.array(from_bytes(state[8:]))
         return ev.Restored(step, machine.digest(), machine.constraints)
 
-    def _reduce_shard(self, work: ev.Sum) -> Event:
+    def _reduce_shard(self, work: ev.Sum) -> MemberEvent:
         return ev.Summed(work, reduce_shard(work, self._codec))
 
-    def _compute(self, machine: Machine, step: int, ranges: Ranges) -> Event:
+    def _compute(self, machine: Machine, step: int, ranges: Ranges) -> MemberEvent:
         self._save_checkpoint(machine)
         if machine.step != step:
             # The swarm advanced during the computation; a real workload would waste this work too.
@@ -325,7 +325,7 @@ class Simulator:
             state = machine.step.to_bytes(8, "big") + raw(machine.parameters)
             self._disks[machine.name] = b"".join(msg.pack_state(local_log.proof(commit_point), state))
 
-    def _apply(self, machine: Machine, committed: CommittedStep) -> Event:
+    def _apply(self, machine: Machine, committed: CommittedStep) -> MemberEvent:
         if committed.step != machine.step:
             self._fail(f"{machine.name} applies step {committed.step} at step {machine.step}")
         machine.constraints.after(committed.record.ranges, committed.record.contributors)

@@ -174,7 +174,7 @@ class Trainer(Node):
 
     # driver
 
-    def _feed(self, session: Session, event: ev.Event) -> None:
+    def _feed(self, session: Session, event: ev.MemberEvent) -> None:
         world, member = self.world, session.member
         if session is not self.session or not self.is_running:
             return
@@ -205,7 +205,7 @@ class Trainer(Node):
         if session is self.session and self.is_running:
             self._feed(session, self._perform(session, action))
 
-    def _perform(self, session: Session, action: ev.Action) -> ev.Event:
+    def _perform(self, session: Session, action: ev.Action) -> ev.MemberEvent:
         state = session.state
         match action:
             case ev.Sum():
@@ -230,7 +230,7 @@ class Trainer(Node):
     def _compute(self, state: State, ranges: Ranges) -> Vector:
         return gradient(state.parameters, state.step, ranges)
 
-    def _apply(self, session: Session, state: State, committed: CommittedStep) -> ev.Event:
+    def _apply(self, session: Session, state: State, committed: CommittedStep) -> ev.MemberEvent:
         record, local_log = committed.record, session.member.log
         if record.step != state.step or local_log is None:
             self.world.fail(f"{self.name} applies step {record.step} at step {state.step}")

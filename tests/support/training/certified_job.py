@@ -63,7 +63,7 @@ class ScriptedJob:
             certifications.append(Certification(1, first, certificate, 1))
         head = CertifiedHead(certifications=tuple(certifications))
         wallets = {peer: wallet_of(peer) for peer in swarm.peers}
-        certified = CertifiedJob(1, program.spec, swarm.model, samples, head, wallets, {1: SWARM}, ipfs)
+        certified = CertifiedJob(program.spec, swarm.model, samples, head, wallets, {1: SWARM}, ipfs)
         return cls(certified, kept, KeptCheckpoints(folder / "saved"))
 
     def plan(self) -> verification.StretchReplay:

@@ -12,7 +12,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.job_files import swarm_id
 from hydra_node.protocol.jobs.registration import enrollment_of
-from hydra_node.runner.journal import Journal, JournalStatus, PeerActivity, journal_protocol, serve_journal
+from hydra_node.runner.journal import Journal, JournalStatus, PeerActivity, protocol_name, serve_journal
 from tests.support.validator.audited_job import STAKE, AuditedJob
 from tests.support.validator.scripted_swarm import Step, Swarm
 
@@ -84,7 +84,7 @@ class Coalition:
         def status() -> JournalStatus:
             return JournalStatus(self._activity, job.head.launch, member.steps)
 
-        protocol = journal_protocol(swarm_id(client, job.job.job_id, 0))
+        protocol = protocol_name(swarm_id(client, job.job.job_id, 0))
         stack.enter_context(serve_journal(host, protocol, member.journal, status, member.admits))
         await asyncio.to_thread(registration.stake_up_to, client, STAKE)
         await asyncio.to_thread(registration.bind_peer, client, host.identity)

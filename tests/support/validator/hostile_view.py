@@ -246,7 +246,7 @@ class HostileView:
         self._inbox = [each for each in self._inbox if not isinstance(each.message, kind)]
         return taken
 
-    def _feed(self, event: ev.Event) -> None:
+    def _feed(self, event: ev.MemberEvent) -> None:
         events = deque([event])
         while events:
             self._now += 0.001

@@ -16,7 +16,7 @@ from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.commit_proof import DOMAIN, IdentityKeys
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.events import Action, Event
+from hydra_node.allreduce.core.events import Action, MemberEvent
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.workload import CommittedStep
@@ -78,7 +78,7 @@ class Trainer:
         self.steps.append(Step(views, entry, copy.deepcopy(self.workload.training)))
 
 
-async def run_action(workload: TrainingWorkload, action: Action) -> Event:
+async def run_action(workload: TrainingWorkload, action: Action) -> MemberEvent:
     """Run a workload action like the production driver."""
     match action:
         case ev.RequestPlan(step, members, telemetry):
@@ -158,7 +158,7 @@ class VirtualSwarm:
             action()
         return steps[known]
 
-    def _feed(self, peer: str, event: Event) -> None:
+    def _feed(self, peer: str, event: MemberEvent) -> None:
         trainer = self.trainers[peer]
         for action in trainer.member.handle(event, self._now):
             self._perform(peer, trainer, action)

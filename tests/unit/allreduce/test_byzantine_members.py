@@ -9,7 +9,7 @@ import pytest
 from hydra_node.allreduce.consensus.proposer import Proposal, Proposer
 from hydra_node.allreduce.consensus.slot import MAX_BALLOTS, RemovalReason, Slot
 from hydra_node.allreduce.core import messages as msg
-from hydra_node.allreduce.core.events import Action, Contributed, Event, Send, SnapshotTaken, Tick
+from hydra_node.allreduce.core.events import Action, Contributed, MemberEvent, Send, SnapshotTaken, Tick
 from hydra_node.allreduce.core.record import Ranges, Record, StepRecord
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import CollectiveOptions
@@ -84,7 +84,7 @@ def test_leader_with_an_invalid_record_is_replaced(tamper: dict[str, object]) ->
 
 def test_wrong_size_contribution_is_rejected_even_if_it_is_the_only_one() -> None:
     class Short(Member):
-        def handle(self, event: Event, now: float) -> list[Action]:
+        def handle(self, event: MemberEvent, now: float) -> list[Action]:
             if self.context.me == OTHER and isinstance(event, Contributed):
                 event = msgspec.structs.replace(event, measured=hash_slice(event.measured.values[:5], 5))
             return super().handle(event, now)
@@ -97,7 +97,7 @@ def with_tampering(tamper: Callable[[msg.Message], msg.Message], peers: int = 4,
     """Return a simulation in which a follower tampers with its messages from step FIRST on."""
 
     class Attacker(Member):
-        def handle(self, event: Event, now: float) -> list[Action]:
+        def handle(self, event: MemberEvent, now: float) -> list[Action]:
             actions = super().handle(event, now)
             if self.context.me != OTHER or self.log is None or self.log.step < FIRST:
                 return actions
@@ -222,7 +222,7 @@ class Behind(Member):
 
     state: bytes | None = b"garbage"
 
-    def handle(self, event: Event, now: float) -> list[Action]:
+    def handle(self, event: MemberEvent, now: float) -> list[Action]:
         lies = self.context.me == OTHER and self.log is not None and self.log.step >= FIRST
         if lies and isinstance(event, SnapshotTaken):
             event = SnapshotTaken(event.step, self.state or bytes(event.state[:8]) + bytes(len(event.state) - 8))
@@ -280,7 +280,7 @@ def test_donor_that_fails_to_deliver_is_replaced(tamper: str) -> None:
     class Offering(Member):
         """Offers its snapshot to a restarted member before any donor is asked."""
 
-        def handle(self, event: Event, now: float) -> list[Action]:
+        def handle(self, event: MemberEvent, now: float) -> list[Action]:
             actions = super().handle(event, now)
             if self.context.me != OTHER:
                 return actions

@@ -107,7 +107,7 @@ def test_only_owner_cannot_report_before_the_contribution_is_computed() -> None:
     class SlowLeader(Member):
         slot_class = Hasty
 
-        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+        def handle(self, event: ev.MemberEvent, now: float) -> list[ev.Action]:
             self.context.speeds.report(LEADER, 1.0)
             self.context.speeds.report(VICTIM, 0.25)
             return super().handle(event, now)
@@ -136,7 +136,7 @@ def test_equivocating_contributor_is_omitted_without_a_retry() -> None:
     equivocating = PROTOCOL_ATTACKS["equivocate"](0)
 
     class Attacker(Member):
-        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+        def handle(self, event: ev.MemberEvent, now: float) -> list[ev.Action]:
             self.slot_class = equivocating.slot_class if self.context.me == ATTACKER else Slot
             return super().handle(event, now)
 
@@ -152,7 +152,7 @@ def conceding(omits: Callable[[set[str], set[str]], set[str]], delay: float = 0.
     """Return a member that omits `omits(conceded, members)`, and concedes each relayed shard after `delay` seconds."""
 
     class Conceding(Tampering):
-        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+        def handle(self, event: ev.MemberEvent, now: float) -> list[ev.Action]:
             self.now, self.due = now, getattr(self, "due", {})
             actions = super().handle(event, now)
             if self.context.me == ATTACKER and self.slot is not None and (current := self.slot.reduction) is not None:
@@ -193,7 +193,7 @@ def test_owner_cannot_open_one_dispute_after_another() -> None:
 
 def test_leader_does_not_relay_an_oversized_vector() -> None:
     class Oversized(Tampering):
-        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+        def handle(self, event: ev.MemberEvent, now: float) -> list[ev.Action]:
             if self.context.me == ATTACKER and isinstance(event, ev.Contributed):
                 event = replace(event, measured=hash_slice(np.ones(100 * SIZE, "<f4"), 100 * SIZE))
             return super().handle(event, now)

@@ -37,7 +37,7 @@ def test_a_liar_gets_little_more_than_an_equal_share(announces_early: bool, monk
     honest = liar.handle
     pauses = itertools.cycle([0.0, 1e3])
 
-    def lie(event: ev.Event, now: float) -> list[ev.Action]:
+    def lie(event: ev.MemberEvent, now: float) -> list[ev.Action]:
         actions: list[ev.Action] = []
         for action in honest(event, now):
             match action:
@@ -72,7 +72,7 @@ def test_a_report_that_arrives_after_the_commit_erases_no_measurement(monkeypatc
     reports: list[ev.Received] = []
     requests: list[ev.RequestPlan] = []
 
-    def repeat_reports_late(event: ev.Event, now: float) -> list[ev.Action]:
+    def repeat_reports_late(event: ev.MemberEvent, now: float) -> list[ev.Action]:
         actions: list[ev.Action] = []
         match event:
             case ev.Received(sender, msg.Report()) if sender == distant:

@@ -83,7 +83,7 @@ def test_a_slow_owner_loses_its_shard_within_one_step(lies: bool, monkeypatch: p
     slow.up.rate = MEGABIT
     honest = slow.member.handle
 
-    def lie(event: ev.Event, now: float) -> list[ev.Action]:
+    def lie(event: ev.MemberEvent, now: float) -> list[ev.Action]:
         return [
             ev.Send(each.to, msgspec.structs.replace(each.message, pace=1e-9))
             if isinstance(each, ev.Send) and isinstance(each.message, msg.Status)

@@ -32,7 +32,7 @@ class SlowGradients(Simulator):
             self.gradient_seconds = (seconds, seconds)
         super()._perform(machine, action)
 
-    def _apply(self, machine: Machine, committed: CommittedStep) -> ev.Event:
+    def _apply(self, machine: Machine, committed: CommittedStep) -> ev.MemberEvent:
         self.records[committed.step] = committed.record
         return super()._apply(machine, committed)
 

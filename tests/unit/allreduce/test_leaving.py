@@ -38,7 +38,7 @@ class Departures(Simulator):
     def leave(self, index: int, at: float) -> None:
         self._at(at, lambda: self._notify(self._name(index), ev.LeaveRequested()))
 
-    def _feed(self, machine: Machine, event: ev.Event) -> None:
+    def _feed(self, machine: Machine, event: ev.MemberEvent) -> None:
         super()._feed(machine, event)
         if machine.alive and machine.member.role is MemberRole.LEFT:
             machine.alive = False  # its connections stay open, as in a pause
@@ -49,10 +49,10 @@ class Departures(Simulator):
             self.gradient_seconds = (self._seconds[machine.index],) * 2
         super()._perform(machine, action)
 
-    def _compute(self, machine: Machine, step: int, ranges: tuple[tuple[int, int], ...]) -> ev.Event:
+    def _compute(self, machine: Machine, step: int, ranges: tuple[tuple[int, int], ...]) -> ev.MemberEvent:
         return ev.Tick() if machine.member.replica.is_leaving else super()._compute(machine, step, ranges)
 
-    def _apply(self, machine: Machine, committed: CommittedStep) -> ev.Event:
+    def _apply(self, machine: Machine, committed: CommittedStep) -> ev.MemberEvent:
         self.records[committed.step] = committed.record
         return super()._apply(machine, committed)
 

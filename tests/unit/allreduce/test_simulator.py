@@ -14,7 +14,7 @@ from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.events import Action, Applied, Apply, Event, LeaveRequested, MemberRole, PeerDown
+from hydra_node.allreduce.core.events import Action, Applied, Apply, LeaveRequested, MemberEvent, MemberRole, PeerDown
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.record import StepRecord, ViewRecord
 from hydra_node.allreduce.core.workload import CommittedStep
@@ -114,7 +114,7 @@ class Late(Member):
     news: PeerDown | None = None
     notices_at = float("inf")
 
-    def handle(self, event: Event, now: float) -> list[Action]:
+    def handle(self, event: MemberEvent, now: float) -> list[Action]:
         actions: list[Action] = []
         if isinstance(event, PeerDown) and self.context.me == "peer03":
             self.news, self.notices_at = event, now + 0.02
@@ -156,7 +156,7 @@ def test_banned_member_is_removed_and_not_readmitted(peers: int, banned: int) ->
     name = f"peer{banned:02d}"
 
     class BanAware(Member):
-        def handle(self, event: Event, now: float) -> list[Action]:
+        def handle(self, event: MemberEvent, now: float) -> list[Action]:
             # Members learn of the ban at different times.
             hears_at = 0.5 + 0.3 * int(self.context.me[-1])
             self.context.is_banned = lambda peer: peer == name and now > hears_at
@@ -293,7 +293,7 @@ def test_late_joiner_is_not_evicted_while_its_admission_is_in_flight() -> None:
 
 def test_leaving_member_is_removed_by_a_view_change() -> None:
     class Leaver(Member):
-        def handle(self, event: Event, now: float) -> list[Action]:
+        def handle(self, event: MemberEvent, now: float) -> list[Action]:
             actions = super().handle(event, now)
             if self.context.me == "peer00" and isinstance(event, Applied) and event.step == 1:
                 actions += super().handle(LeaveRequested(), now)

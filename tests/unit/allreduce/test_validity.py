@@ -37,7 +37,7 @@ class Validated(Simulator):
         self.byzantine.add(attacker)
         self.records: dict[int, StepRecord] = {}
 
-    def _apply(self, machine: Machine, committed: CommittedStep) -> ev.Event:
+    def _apply(self, machine: Machine, committed: CommittedStep) -> ev.MemberEvent:
         record = self.records[committed.step] = committed.record
         assert record.state_digest == machine.digest() or not machine.member.replica.is_member
         assert records.find_valid_signers(record, FakeKeys("").verify) == set(record.contributors)
@@ -103,7 +103,7 @@ FALSE_CLAIMS: dict[str, Callable[[ev.Contributed], ev.Contributed]] = {
 @pytest.mark.parametrize("reason", FALSE_CLAIMS)
 def test_an_honest_leader_leaves_out_what_voters_would_refuse(reason: str) -> None:
     class Attacker(Member):
-        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+        def handle(self, event: ev.MemberEvent, now: float) -> list[ev.Action]:
             return super().handle(FALSE_CLAIMS[reason](event) if isinstance(event, ev.Contributed) else event, now)
 
     sim = Validated(Schedule(1, 3, 2), FOLLOWER, Attacker)
@@ -113,7 +113,7 @@ def test_an_honest_leader_leaves_out_what_voters_would_refuse(reason: str) -> No
 
 def test_attachments_reach_the_record() -> None:
     class Attaches(Member):
-        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+        def handle(self, event: ev.MemberEvent, now: float) -> list[ev.Action]:
             if isinstance(event, ev.Contributed):
                 attached = dataclasses.replace(event.contribution, attachment=bytes(64))
                 event = msgspec.structs.replace(event, contribution=attached)
@@ -128,7 +128,7 @@ def test_nobody_votes_or_signs_from_a_planted_snapshot() -> None:
     planted: list[int] = []
 
     class Plants(Member):
-        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+        def handle(self, event: ev.MemberEvent, now: float) -> list[ev.Action]:
             if isinstance(event, ev.SnapshotTaken):
                 planted.append(event.step)
                 event = ev.SnapshotTaken(event.step, bytes(event.state[:8]) + bytes(len(event.state) - 8))

@@ -38,7 +38,7 @@ from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, SignedStep, fetch_segment, segment_limit
 from hydra_node.runner import accusations, disk
 from hydra_node.runner.accusations import Judgment
-from hydra_node.runner.journal import Journal, PeerJournals, UnavailableError, journal_protocol
+from hydra_node.runner.journal import Journal, PeerJournals, UnavailableError, protocol_name
 from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
 from hydra_node.system.sandbox.process import CallLimits, Sandbox, SandboxFailedError, start_in_advance
 from hydra_node.system.threads import ShrinkingPool
@@ -196,7 +196,7 @@ class JobResources:
         self.window = window
         self.report = partial(services.report_job, job_id)
         self.tag = f"audit/{job_id}"
-        self.protocol = journal_protocol(swarm_id(client, job_id, 0))
+        self.protocol = protocol_name(swarm_id(client, job_id, 0))
         self.journal = journal_of(services, job_id)
         self.sources = PeerJournals(services.host, self.protocol, spec)
         folder, encoded = str(self.journal.folder.absolute()), msgspec.json.encode(terms)

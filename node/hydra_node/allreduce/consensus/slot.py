@@ -601,10 +601,8 @@ class Slot:
                     self._send_part(current, owner, current.record.size, (peer,))
         record, result = self.staged.get(status.value, (None, EMPTY_SLICE.values))
         if isinstance(record, StepRecord):
-            value = msg.StagedResult(
-                **self.fence(max(0, self.acceptor.promised)), record=record, payload=unhashed_slice(result)
-            )
-            self.context.send((peer,), value)
+            fence = self.fence(max(0, self.acceptor.promised))
+            self.context.send((peer,), msg.StagedResult(**fence, record=record, payload=unhashed_slice(result)))
         if self._own_vote is not None:
             self.context.send((peer,), self._own_vote)
 

@@ -16,54 +16,54 @@ from hydra_node.p2p.transport.frames import Buffer
 # events
 
 
-class Event(Struct, frozen=True):
+class MemberEvent(Struct, frozen=True):
     """Base class of the inputs of `Member.handle`, the all-reduce's state machine."""
 
 
-class Received(Event, frozen=True):
+class Received(MemberEvent, frozen=True):
     """Event: a protocol message has arrived from the authenticated peer `sender`."""
 
     sender: str
     message: Message
 
 
-class Malformed(Event, frozen=True):
+class Malformed(MemberEvent, frozen=True):
     """Event: `peer` has sent bytes that do not decode to a protocol message."""
 
     peer: str
 
 
-class ReceivingEntries(Event, frozen=True):
+class ReceivingEntries(MemberEvent, frozen=True):
     """Event: a large batch of log entries, of `size` bytes, has started to arrive from `peer`."""
 
     peer: str
     size: int
 
 
-class PeerDown(Event, frozen=True):
+class PeerDown(MemberEvent, frozen=True):
     """Event: the connection with `peer` has closed, or cannot be opened."""
 
     peer: str
 
 
-class Discovered(Event, frozen=True):
+class Discovered(MemberEvent, frozen=True):
     """Event: a search of the network for the swarm's members has finished with these `peers`, which may be none."""
 
     peers: tuple[str, ...]
 
 
-class Tick(Event, frozen=True):
+class Tick(MemberEvent, frozen=True):
     """Event: time has passed. It is sent when the timer for `Member.wake_at` fires."""
 
 
-class Planned(Event, frozen=True):
+class Planned(MemberEvent, frozen=True):
     """Event: the workload has assigned sample `ranges` to each member for `step`, in response to `RequestPlan`."""
 
     step: int
     ranges: Mapping[str, Ranges]
 
 
-class Contributed(Event, frozen=True):
+class Contributed(MemberEvent, frozen=True):
     """Event: the workload has computed this member's gradient, in response to `RequestContribution`.
 
     Attributes:
@@ -81,14 +81,14 @@ class Contributed(Event, frozen=True):
     state_digest: bytes
 
 
-class Summed(Event, frozen=True):
+class Summed(MemberEvent, frozen=True):
     """Event: the slice of the averaged gradient that the action `work` asked for has been computed as `total`."""
 
     work: "Sum"
     total: VectorSlice
 
 
-class Applied(Event, frozen=True):
+class Applied(MemberEvent, frozen=True):
     """Event: the workload has applied `step`. It gives the new state's digest and the next step's constraints."""
 
     step: int
@@ -96,14 +96,14 @@ class Applied(Event, frozen=True):
     constraints: StepConstraints = UNCONSTRAINED
 
 
-class SnapshotTaken(Event, frozen=True):
+class SnapshotTaken(MemberEvent, frozen=True):
     """Event: the workload has serialized its whole training `state` before `step`, in response to `RequestSnapshot`."""
 
     step: int
     state: Buffer
 
 
-class Restored(Event, frozen=True):
+class Restored(MemberEvent, frozen=True):
     """Event: the workload has loaded a snapshot in response to `Restore`, and is now at the state before `step`."""
 
     step: int
@@ -111,15 +111,15 @@ class Restored(Event, frozen=True):
     constraints: StepConstraints = UNCONSTRAINED
 
 
-class RestoreFailed(Event, frozen=True):
+class RestoreFailed(MemberEvent, frozen=True):
     """Event: the workload failed to load a snapshot, or was asked to apply a step after such a failure."""
 
 
-class LeaveRequested(Event, frozen=True):
+class LeaveRequested(MemberEvent, frozen=True):
     """Event: the caller wants this member to leave the swarm. It then only votes, until the others have removed it."""
 
 
-class CheckpointLoaded(Event, frozen=True):
+class CheckpointLoaded(MemberEvent, frozen=True):
     """Event: a checkpoint from before a restart has been read.
 
     The `payload` has the format of `messages.pack_state`.

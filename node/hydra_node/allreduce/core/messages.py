@@ -367,19 +367,8 @@ class LongBody(_Message, frozen=True, kw_only=True):
 
 FormationMessage = Hello | Genesis | GenesisVote | Welcome
 CatchUpMessage = CommittedEntries | Behind | StateRequest | StateOffer | ChunkRequest | Chunk | StateRelease
-Fenced = (
-    StepPlan
-    | Resend
-    | Computed
-    | ContributionRequest
-    | Report
-    | Accept
-    | ResultPart
-    | RecordVote
-    | Prepare
-    | Promise
-    | StagedResult
-)
+PaxosMessage = Prepare | Promise | Accept | RecordVote
+Fenced = PaxosMessage | StepPlan | Resend | Computed | ContributionRequest | Report | ResultPart | StagedResult
 Message = FormationMessage | CatchUpMessage | Fenced | Status | Leave | Shard | ShardAck
 BytesMessage = CommittedEntries | StateOffer | Chunk
 VectorMessage = Shard | ResultPart | StagedResult

@@ -313,9 +313,8 @@ class Formation:
     def _begin_epoch(self, entry: Entry, local_log: Log, now: float) -> None:
         former_peers = self._replica.peers
         local_log.append(entry)
-        self._context.send(
-            former_peers, msg.CommittedEntries(height=local_log.height, payload=msg.pack_entries([entry]))
-        )
+        takeover = msg.CommittedEntries(height=local_log.height, payload=msg.pack_entries([entry]))
+        self._context.send(former_peers, takeover)
         # Pending join requests belong to the previous epoch.
         self._context.joining.clear()
         self._replica.advance(local_log, entry, now)

@@ -279,7 +279,7 @@ class Collective:
 
     # state machine and timers
 
-    def _feed(self, event: ev.Event) -> None:
+    def _feed(self, event: ev.MemberEvent) -> None:
         if self._tasks is None or self._send_queue is None:  # not running
             return
         now = asyncio.get_running_loop().time()
@@ -439,7 +439,7 @@ class Collective:
             has_ended = await race(self._leaving.wait(), self._fetch(ranges))
         return self._work.empty() and not self._leaving.is_set()
 
-    async def _restore(self, step: int, state: memoryview) -> ev.Event:
+    async def _restore(self, step: int, state: memoryview) -> ev.MemberEvent:
         """Restore a snapshot, attributing any failure to its donor."""
         try:
             digest = await self._workload.restore(step, state) or b""
@@ -452,7 +452,7 @@ class Collective:
         self._state_digest = digest
         return ev.Restored(step, digest, self._workload.constraints)
 
-    async def _perform(self, action: ev.Action) -> ev.Event:
+    async def _perform(self, action: ev.Action) -> ev.MemberEvent:
         workload = self._workload
         match action:
             case ev.RequestPlan(step, members, telemetry):

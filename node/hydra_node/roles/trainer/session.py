@@ -45,14 +45,7 @@ from hydra_node.protocol.jobs.job_files import StoredJob, pin_inputs, swarm_id
 from hydra_node.roles.trainer.monitor import TICK_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
-from hydra_node.runner.journal import (
-    Journal,
-    JournalStatus,
-    PeerActivity,
-    PeerJournals,
-    journal_protocol,
-    serve_journal,
-)
+from hydra_node.runner.journal import Journal, JournalStatus, PeerActivity, PeerJournals, protocol_name, serve_journal
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system.terminal import pluralize
 
@@ -143,7 +136,7 @@ class TrainingSession:
         self.samples_per_s = chosen.samples_per_s
         self._folder = options.folder / f"job-{monitor.job_id}"
         self._journal = Journal(self._folder / "journal")
-        self._protocol = journal_protocol(swarm_id(monitor.client, monitor.job_id, 0))
+        self._protocol = protocol_name(swarm_id(monitor.client, monitor.job_id, 0))
         self._sources = PeerJournals(host, self._protocol, self._spec)
         self._grace = grace_seconds(self._spec, chosen.samples_per_s)
         self._sandbox = chosen.sandbox

@@ -44,7 +44,7 @@ def test_a_slow_first_member_joins_the_swarm_that_formed_without_it() -> None:
 
 
 @pytest.mark.parametrize(("event", "time"), [(ev.PeerDown("a"), 21.0), (ev.Tick(), 31.0)], ids=["down", "silent"])
-def test_newcomers_wait_for_a_discovered_peer_until_it_is_gone(event: ev.Event, time: float) -> None:
+def test_newcomers_wait_for_a_discovered_peer_until_it_is_gone(event: ev.MemberEvent, time: float) -> None:
     second, hello = member("b", 2), member("c", 2).formation.bootstrap.make_hello()
     second.handle(ev.Discovered(("a", "c")), 0.0)
     assert not proposals(second.handle(ev.Received("c", hello), 20.0)), "a may be training already"

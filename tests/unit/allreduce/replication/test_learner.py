@@ -93,7 +93,7 @@ def test_new_member_does_not_suspect_peers_for_earlier_silence() -> None:
     records: list[StepRecord] = []
 
     class Recording(Member):
-        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+        def handle(self, event: ev.MemberEvent, now: float) -> list[ev.Action]:
             actions = super().handle(event, now)
             records.extend(action.committed.record for action in actions if isinstance(action, ev.Apply))
             return actions

@@ -141,7 +141,7 @@ class Plain(Simulator):
     def link_breaks(self, seconds: float) -> None:
         self.heals_at = self.now + seconds
 
-    def _notify(self, target: str, event: ev.Event) -> None:
+    def _notify(self, target: str, event: ev.MemberEvent) -> None:
         if self.now >= self.heals_at or not isinstance(event, ev.Received):
             super()._notify(target, event)
 
@@ -151,7 +151,7 @@ def test_member_of_a_pair_restarts_one_step_ahead() -> None:
     """That step exists only in its checkpoint."""
 
     class Ahead(Plain):
-        def _apply(self, machine: Machine, committed: CommittedStep) -> ev.Event:
+        def _apply(self, machine: Machine, committed: CommittedStep) -> ev.MemberEvent:
             event = super()._apply(machine, committed)
             others = [other for other in self.machines.values() if other is not machine]
             if not self.heals_at and machine.step >= 10 and all(other.step < machine.step for other in others):

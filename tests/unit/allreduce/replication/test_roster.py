@@ -76,7 +76,7 @@ def test_a_restarted_peer_signs_no_genesis_until_everyone_has_answered() -> None
 @pytest.mark.parametrize("sent", [msg.Hello, ()], ids=["greets", "silent"])
 def test_a_roster_member_cannot_block_the_genesis(defector: str, sent: Any) -> None:
     class Defects(Member):
-        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+        def handle(self, event: ev.MemberEvent, now: float) -> list[ev.Action]:
             actions = super().handle(event, now)
             return [a for a in actions if self.context.me != defector or isinstance(getattr(a, "message", 0), sent)]
 
@@ -100,7 +100,7 @@ def test_proposing_first_does_not_win_the_lead() -> None:
         return SlowLeader(context)
 
     class SlowLeader(Member):
-        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+        def handle(self, event: ev.MemberEvent, now: float) -> list[ev.Action]:
             actions = super().handle(event, now)
             is_slow = self.context.me == "peer00" and now < 2 * PAID.failure_timeout
             return [each for each in actions if not is_slow or isinstance(getattr(each, "message", None), msg.Hello)]
@@ -113,7 +113,7 @@ def test_proposing_first_does_not_win_the_lead() -> None:
 
 def test_the_second_does_not_win_the_lead_by_ignoring_the_first() -> None:
     class IgnoresFirst(Member):
-        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+        def handle(self, event: ev.MemberEvent, now: float) -> list[ev.Action]:
             is_from_second = isinstance(event, ev.Received) and event.sender == "peer01"
             if self.context.me == "peer00" and self.log is None and is_from_second:
                 return []
@@ -174,11 +174,11 @@ class Paused(Simulator):
     def _may_start(self, name: str, step: int) -> bool:
         return step < self.STEP or self.now >= self.resumes[name]
 
-    def _compute(self, machine: Machine, step: int, ranges: Ranges) -> ev.Event:
+    def _compute(self, machine: Machine, step: int, ranges: Ranges) -> ev.MemberEvent:
         assert self._may_start(machine.name, step)
         return super()._compute(machine, step, ranges)
 
-    def _apply(self, machine: Machine, committed: CommittedStep) -> ev.Event:
+    def _apply(self, machine: Machine, committed: CommittedStep) -> ev.MemberEvent:
         self.records[committed.step] = committed.record
         return super()._apply(machine, committed)
 

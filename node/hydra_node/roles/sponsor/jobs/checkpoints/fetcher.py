@@ -22,7 +22,7 @@ from hydra_node.protocol.jobs.job_files import swarm_id
 from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.runner.checkpoints import KeptCheckpoints
-from hydra_node.runner.journal import TIMEOUT_SECONDS, Journal, PeerJournals, checkpoint_interval, journal_protocol
+from hydra_node.runner.journal import TIMEOUT_SECONDS, Journal, PeerJournals, checkpoint_interval, protocol_name
 from hydra_node.system import filesystem
 
 STATUS_SECONDS = 5.0  # for validators to say which states they have
@@ -125,7 +125,7 @@ class CheckpointFetcher:
 
     @cached_property
     def _journals(self) -> PeerJournals:
-        return PeerJournals(self.host, journal_protocol(swarm_id(self.client, self.number, 0)), self.spec)
+        return PeerJournals(self.host, protocol_name(swarm_id(self.client, self.number, 0)), self.spec)
 
     @cached_property
     def _program(self) -> Program:
