@@ -128,6 +128,7 @@ class LearnedPolicy(BatchPolicy):
         self._lead = np.zeros(shape)  # like `surplus`, but over the workers that look alike
 
     def choose(self, bounds: BatchBounds) -> IntArray:
+        """Return each worker's batch size for one step, by water-filling on the costs that the network has adjusted."""
         observation, alike = self._observation(bounds)
         sizes = observation.sizes(self.act(observation))
 

@@ -225,6 +225,7 @@ class EqualPolicy(BatchPolicy):
     """
 
     def choose(self, bounds: BatchBounds) -> IntArray:
+        """Return equal batch sizes for all workers that are present, as far as the global batch divides evenly."""
         share, remainder = np.divmod(bounds.batch.total, bounds.present.sum(axis=-1, keepdims=True))
         gets_more = rank(np.where(bounds.present, self.surplus, np.inf)) < remainder
         sizes: IntArray = bounds.present * (share + gets_more)
@@ -235,5 +236,6 @@ class WaterFillPolicy(BatchPolicy):
     """The `waterfill` batch policy: batch sizes with which all workers finish together if they keep their speeds."""
 
     def choose(self, bounds: BatchBounds) -> IntArray:
+        """Return the batch sizes with which all workers finish together, given their estimated speeds and overheads."""
         per_sample = np.exp(impute(self.costs.log_cost))
         return water_fill(bounds.batch, self.costs.overhead(), per_sample, least=bounds.least, most=bounds.most)

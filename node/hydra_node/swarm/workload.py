@@ -134,9 +134,15 @@ class LoopWorkload:
 
     @property
     def constraints(self) -> StepConstraints:
+        """The size that the next averaged vector must have, and how many extra all-reduces missed samples have cost."""
         return StepConstraints(self._model.layout.size, extra_steps=max(0, self.step - 1 - self._applied_batches))
 
     def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
+        """Divide the samples of the next step among the `members`, and return their ranges by peer ID.
+
+        In step 0, one member is chosen to broadcast its parameters. After a step that lacked samples, only the missing
+        ones are assigned.
+        """
         if step == 0:
             plan: dict[str, Ranges] = dict.fromkeys(members, ())
             if not self._model.job.is_lossy:
@@ -153,6 +159,7 @@ class LoopWorkload:
         return msgspec.structs.replace(self.sampler_state, retries=anonymous).plan(dict.fromkeys(members, 0) | sizes)
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
+        """Pass the sample `ranges` to the user's training thread, and wait for the gradient that its loop computes."""
         if self._model.is_replaying:
             await self._defer(self._model.end_replay)
         if not ranges:
@@ -170,12 +177,15 @@ class LoopWorkload:
         return await asyncio.wrap_future(local_batch.future)
 
     async def apply(self, committed: CommittedStep) -> bytes:
+        """Have the training thread apply a step's averaged vector to the model, and return the new state's digest."""
         return await self._defer(lambda: self._apply(committed))
 
     async def state(self) -> tuple[int, memoryview]:
+        """Have the training thread serialize the whole training state, and return it with the next step's number."""
         return await self._defer(self._copy_state)
 
     async def restore(self, step: int, state: memoryview) -> bytes:
+        """Have the training thread load a serialized training state from before `step`, and return its digest."""
         return await self._defer(lambda: self._restore(step, state))
 
     # Deferred to the training thread.

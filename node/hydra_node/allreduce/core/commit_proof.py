@@ -37,9 +37,11 @@ class IdentityKeys:
         self._identity = identity
 
     def sign(self, message: bytes) -> bytes:
+        """Return this peer's Ed25519 signature of `message`, which is valid only for the all-reduce."""
         return self._identity.sign(message, domain=DOMAIN)
 
     def verify(self, peer: str, message: bytes, signature: bytes) -> bool:
+        """Return whether the peer with the ID `peer` has signed `message` for the all-reduce."""
         return verify(peer, message, signature, domain=DOMAIN)
 
 
