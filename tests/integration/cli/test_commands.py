@@ -296,7 +296,7 @@ BAD_CAMPAIGNS = {
     "zero scale": ["--scale", "0"],
     "NaN scale": ["--scale", "nan"],
     "more items than a submission holds": ["--max-items", "1000000000"],
-    "no title": ["--title", ""],
+    "overlong title": ["--title", "x" * 1000],
 }
 
 

@@ -91,7 +91,7 @@ def test_a_missed_reveal_frees_its_place(home: Path, hydra: Command, campaign: s
     late, other = save(tmp_path / "late.npz", 200, 280), save(tmp_path / "other.npz", 280, 310)
     command = ("data", "submit", "--campaign", campaign, "--file")
     due = commit_and_crash(home, campaign, late)
-    assert "covers 20 more items, not 30" in hydra(*command, other).stderr
+    assert "has room for 20 more items, not for 30" in hydra(*command, other).stderr
     advance_time(home, due.details["reveal_until_at"])
     with started(home, *command, late) as contributor:
         until(contributor.stdout, "revealed")
