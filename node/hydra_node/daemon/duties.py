@@ -207,10 +207,15 @@ class DutyRunner:
             return []
         self.delayed_at = 0.0
         self.idle = not expects_more and self._are_hopeless(pending)
-        attended = self._attended()
+        left_to_others = {
+            # A wallet may train its own job, and its trainer neither keeps nor scores the sponsor's checkpoints.
+            DutyRole.SPONSOR: self._attended(by=Rank.COMMAND),
+            DutyRole.TRAINER: self._attended(),
+            # A command attends to one submission, but the wallet may have made others to the same campaign.
+            DutyRole.CONTRIBUTOR: set(),
+        }
         due = [duty for duty in pending if self._retry_at.get(duty, 0) <= time.monotonic()]
-        # A process attends to one submission, but the wallet may have made others to the same campaign.
-        return [duty for duty in due if duty.job not in attended or duty.role is DutyRole.CONTRIBUTOR]
+        return [duty for duty in due if duty.job not in left_to_others[duty.role]]
 
     def _are_hopeless(self, pending: list[Duty]) -> bool:
         """Return whether all duties keep failing. An outage does not count while validators must keep the job."""
@@ -237,8 +242,10 @@ class DutyRunner:
                 return True
         return False
 
-    def _attended(self) -> set[int]:
-        return {job for each in processes(self._host.directory).values() for job in each.attending}
+    def _attended(self, by: Rank | None = None) -> set[int]:
+        """Return the jobs that the wallet's processes handle themselves, or only those of processes of one rank."""
+        running = processes(self._host.directory).values()
+        return {job for each in running if by in (None, each.rank) for job in each.attending}
 
     def _is_unused(self, job: int) -> bool:
         """Return whether a trainer fetched a job's inputs, but then did not join it or left before it began."""

@@ -65,6 +65,14 @@ async def test_a_node_stays_for_a_commitment_that_is_still_on_its_way(client: Ma
         assert duties.idle == (state is TxState.MINED)
 
 
+@pytest.mark.parametrize(("rank", "is_due"), [(Rank.EXCLUSIVE, True), (Rank.COMMAND, False)])
+async def test_a_sponsor_who_trains_its_own_job_still_gets_its_checkpoints(client, tmp_path, rank, is_due) -> None:
+    duties = DutyRunner(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path))
+    with register(tmp_path, rank) as trainer_or_command:
+        trainer_or_command.update(attending=(7,))
+        assert ((7, "sponsor") in await duties._poll()) is is_due
+
+
 async def test_only_a_lasting_outage_of_a_local_devnet_ends_the_node(client: MagicMock, tmp_path: Path) -> None:
     client.history.refresh.side_effect = RpcUnavailableError("down")
     duties, tasks = DutyRunner(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path)), TaskOwner()
