@@ -197,7 +197,7 @@ class JobSandbox:
 
         Raises:
             RunawayJobError: The job should be dropped.
-            CouldNotCheckError: This machine cannot run any sandbox at present.
+            SandboxFailedError: This machine cannot run any sandbox at present.
             InsufficientMemoryError: The memory that the job is estimated to need is not available.
             HydraError: An input is invalid or unavailable, or this machine's arithmetic is wrong.
         """
