@@ -7,6 +7,7 @@ which takes a deposit called the bond, and costs the trainers who signed the ste
 
 import asyncio
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
@@ -37,7 +38,6 @@ from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import report_if_canceled
 from hydra_node.session.session import Session
 from hydra_node.system import ray_cluster, terminal
-from hydra_node.system.ray_cluster import RayConnection
 
 PROGRESS_SECONDS = 5.0
 
@@ -70,7 +70,7 @@ class JobVerification:
         kept: The job's checkpoints on this machine. They are only read, and let parts of the job be replayed in
             parallel.
         threads: The CPU threads that compute on this machine.
-        cluster: The Ray cluster that replays instead of this machine, if any.
+        leave_cluster: Disconnects from the Ray cluster that replays instead of this machine. None without one.
         may_accuse: Whether the user has agreed to pay a deposit for reporting a false step on chain.
     """
 
@@ -80,7 +80,7 @@ class JobVerification:
     report: Listener
     kept: KeptCheckpoints
     threads: int = 1
-    cluster: RayConnection | None = None
+    leave_cluster: Callable[[], None] | None = None
     may_accuse: bool = False
 
     async def run(self) -> bool:
@@ -118,13 +118,13 @@ class JobVerification:
         with report_if_canceled(
             self.report, Notice("the same command resumes the verification", Topic.INTERRUPTED, job=self.number)
         ):
-            workers = await self._ray_workers(certified, sandbox, len(planned)) if self.cluster else []
+            workers = await self._ray_workers(certified, sandbox, len(planned)) if self.leave_cluster else []
             lines = _ProgressLines(self.report, start.step, stop)
             replay = StretchReplay(certified, planned, saved, lines.add)
             state, false_step = await replay.run(workers)
-        if self.cluster is not None:
+        if self.leave_cluster is not None:
             # Ray ends a process whose cluster has gone, and an accuser that stops serving its evidence loses the bond.
-            await asyncio.to_thread(self.cluster.close)
+            await asyncio.to_thread(self.leave_cluster)
 
         if false_step is not None:
             sandbox.close()  # an accusation may take hours
@@ -270,10 +270,10 @@ def verify_job(session: Session, number: int, *, accuse: bool, threads: int | No
 
     kept = KeptCheckpoints.of_job(session.config.home, client, number)
     thread_count = threads or joblib.cpu_count()
-    cluster = ray_cluster.connect(ray) if ray else None
+    leave_cluster = ray_cluster.connect(ray) if ray else None
 
     async def replay(report: Listener) -> bool:
-        job = JobVerification(WalletNode(session), client, number, report, kept, thread_count, cluster, accuse)
+        job = JobVerification(WalletNode(session), client, number, report, kept, thread_count, leave_cluster, accuse)
         return await job.run()
 
     return session.run(replay)

@@ -5,32 +5,17 @@ Ray exchanges pickled objects, so a cluster and its client can run any code on e
 
 import logging
 import signal
+from collections.abc import Callable
 from contextlib import chdir
-from dataclasses import dataclass
 from pathlib import Path
 
 from hydra_node.errors import HydraError
 
 
-@dataclass(frozen=True, slots=True)
-class RayConnection:
-    """This process's connection to a Ray cluster.
+def connect(address: str) -> Callable[[], None]:
+    """Connect this process to the Ray cluster at an address, and return a blocking function that disconnects.
 
-    `is_borrowed` is true if the connection existed before `connect` was called, as it may in a notebook.
-    """
-
-    is_borrowed: bool
-
-    def close(self) -> None:
-        """Disconnect from the Ray cluster, unless the user's own code had made the connection. Blocking."""
-        import ray
-
-        if not self.is_borrowed:
-            ray.shutdown()
-
-
-def connect(address: str) -> RayConnection:
-    """Connect this process to the Ray cluster at an address, unless it is connected. Raises HydraError.
+    A connection that already exists is used, and is never closed. Raises HydraError if the cluster cannot be reached.
 
     "auto" is the cluster that this machine is part of. Call this before starting threads that use relative paths,
     because it briefly changes the current directory.
@@ -40,7 +25,7 @@ def connect(address: str) -> RayConnection:
         import ray
 
         if ray.is_initialized():
-            return RayConnection(is_borrowed=True)
+            return lambda: None  # the connection belongs to the user's own code, such as a notebook
         # Ray's workers import first from the directory in which the client connected, which may be anyone's.
         with chdir(Path(__file__).parents[2]):
             ray.init(address, log_to_driver=False, logging_level=logging.WARNING)
@@ -51,4 +36,5 @@ def connect(address: str) -> RayConnection:
         ) from error
     if on_terminate is not None and signal.getsignal(signal.SIGTERM) != on_terminate:
         signal.signal(signal.SIGTERM, on_terminate)  # Ray's handler would exit without the command's cleanup
-    return RayConnection(is_borrowed=False)
+    disconnect: Callable[[], None] = ray.shutdown
+    return disconnect

@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from hydra_node.roles.participant import diagnostics
-from hydra_node.system.sandbox import confinement, landlock, parent, seccomp
+from hydra_node.system.sandbox import confinement, landlock, seccomp, wire
 from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
 from hydra_node.system.sandbox.process import CallLimits, Sandbox, SandboxFailedError, SandboxProcess, call_once
 from hydra_node.system.sandbox.scratch import Scratch
@@ -105,7 +105,7 @@ def test_a_child_has_only_pipes_and_can_be_killed_while_its_parent_serves_it() -
 
     child = SandboxProcess.start(SandboxGrant(serve=serve))
     with ThreadPoolExecutor(1) as thread:
-        asking = thread.submit(child.ask, partial(parent.ask, b"block"), AMPLE)
+        asking = thread.submit(child.ask, partial(wire.ask_parent, b"block"), AMPLE)
         assert asked.wait(AMPLE.seconds)
         opened = [str(each.readlink()) for each in Path(f"/proc/{child.process.pid}/fd").iterdir()]
         child.kill()

@@ -147,10 +147,9 @@ class SamplerState(msgspec.Struct, frozen=True):
                 expected=f"retries or the {lookahead} positions from {self.cursor}",
                 remedy="leave the view of the member that planned this step",
             )
-        if count_positions(assigned) > lookahead:
-            raise InvalidPlanError(
-                f"a step assigns {count_positions(assigned)} samples", expected=f"at most {lookahead}"
-            )
+        count = count_positions(assigned)
+        if count > lookahead:
+            raise InvalidPlanError(f"a step assigns {count} samples", expected=f"at most {lookahead}")
 
 
 def count_positions(ranges: Iterable[Range]) -> int:

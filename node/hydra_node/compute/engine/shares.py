@@ -12,6 +12,7 @@ from typing import Self
 
 import numpy as np
 
+from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import StepConstraints
 from hydra_node.batching.arrays import FloatArray
 from hydra_node.batching.packing import NOBODY, UNITS_PER_SAMPLE, StepSamples
@@ -19,13 +20,7 @@ from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.batching.water_filling import GlobalBatch
 from hydra_node.compute.data.sampler import Sampler
-from hydra_node.compute.data.sampler_state import (
-    MAX_PLANNED_RETRIES,
-    Ranges,
-    SamplerState,
-    count_positions,
-    merge_ranges,
-)
+from hydra_node.compute.data.sampler_state import MAX_PLANNED_RETRIES, SamplerState, count_positions, merge_ranges
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.manifest import ProgramLayout
 

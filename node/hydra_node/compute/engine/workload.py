@@ -146,9 +146,8 @@ class TrainingWorkload:
         self._closed = threading.Event()
         self._observer = observer
         self._sampler = Sampler(spec.seed, len(samples))
-        self._planner = SamplePlanner(
-            spec.shares, spec.global_batch, program.manifest.granularity, SampleCosts.of(program)
-        )
+        costs = SampleCosts.of(program)
+        self._planner = SamplePlanner(spec.shares, spec.global_batch, program.manifest.granularity, costs)
         self._model = model
         self.training = TrainState.start(spec, self._model)
         self.swarm = b""

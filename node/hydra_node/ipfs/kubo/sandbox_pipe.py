@@ -14,7 +14,7 @@ from hydra_node.ipfs.errors import INVALID_CONTENT, InvalidCidError, StorageErro
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
 from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.system.sandbox import parent
+from hydra_node.system.sandbox import wire
 
 _MAX_TAG_LENGTH = 256
 
@@ -132,4 +132,4 @@ class PipedClient(IpfsClient):
 
 
 def _ask(request: _Get | _Put | _Pin) -> bytes:
-    return parent.ask(msgspec.msgpack.encode(request))
+    return wire.ask_parent(msgspec.msgpack.encode(request))

@@ -1,7 +1,7 @@
 """Confined child processes, in which untrusted inputs are parsed and run with limits on time and memory.
 
-`process` is the parent's side, and `__main__` the child's. They exchange the messages of `wire`, and `parent` lets a
-child ask for data during a call. `confinement` decides what a child may access, which `landlock` (files) and `seccomp`
+`process` is the parent's side, and `__main__` the child's. They exchange the messages of `wire`, with which a child can
+also ask for data during a call. `confinement` decides what a child may access, which `landlock` (files) and `seccomp`
 (system calls) enforce on Linux. `scratch` gives each child a temporary folder.
 
 The package may import only `system` and `errors`. Start reading at `process`, and then `confinement`.

@@ -67,7 +67,7 @@ class SandboxGrant(NamedTuple):
     Attributes:
         device_access: Whether the sandbox may use a GPU.
         folder: A folder that the sandbox may read and write. It is created if it is missing.
-        serve: Answers the sandbox's `parent.ask`, in a thread of the parent. It may raise HydraError.
+        serve: Answers the sandbox's `wire.ask_parent`, in a thread of the parent. It may raise HydraError.
         kernels: Compiles Numba functions in the parent and returns them. The child gets a copy of their cache.
     """
 

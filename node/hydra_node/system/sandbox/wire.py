@@ -6,7 +6,9 @@ and are copied by nothing but the pipe.
 
 import functools
 import math
+import os
 import sys
+import threading
 import typing
 from collections.abc import Callable, Sequence
 from io import BufferedReader
@@ -20,6 +22,7 @@ from hydra_node.errors import HydraError, printable
 
 _LENGTH_BYTES = 8
 _JSON_EXTENSION = 0
+_asking = threading.Lock()
 
 Arrays = list[NDArray[Any]]
 
@@ -191,6 +194,32 @@ def receive(pipe: IO[bytes], max_bytes: int = sys.maxsize, max_array_bytes: int 
         if cast(BufferedReader, pipe).readinto(_bytes_of(array)) < array.nbytes:
             raise EOFError
     return message, arrays
+
+
+@functools.cache
+def pipe_to_parent() -> IO[bytes]:
+    """Return the stream on which this sandboxed process writes its messages to its parent.
+
+    The first call takes the stream from standard output, which then goes to standard error, so that nothing that a
+    library prints can corrupt a message.
+    """
+    taken = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
+    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
+    return taken
+
+
+def ask_parent(query: bytes) -> bytes:
+    """Send a query from inside a sandbox to the parent process, and return the answer of its `SandboxGrant.serve`.
+
+    A HydraError of `serve` is raised here. This works only while the parent is waiting for a call to return.
+    """
+    with _asking:
+        send(pipe_to_parent(), Query(query), [])
+        message, _ = receive(sys.stdin.buffer)
+    answer: bytes | Raised = decode(message, bytes | Raised)
+    if isinstance(answer, Raised):
+        raise answer.error()
+    return answer
 
 
 def _bytes_of(array: NDArray[Any]) -> memoryview:

@@ -9,7 +9,7 @@ from hydra_node.compute.exact import devices
 from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
 from hydra_node.compute.exact.execution import CPU, DeviceError, Executor
-from hydra_node.compute.exact.fused.arena import Arena
+from hydra_node.compute.exact.fused.planner import Arena
 from hydra_node.compute.exact.opencl.renderer import render
 from hydra_node.system import extras
 
