@@ -74,7 +74,7 @@ def text(tokens: int, vocabulary: int) -> np.ndarray:
 
 def prepare(options: argparse.Namespace, folder: Path) -> tuple[dict[str, int], Figures]:
     """Write the program into `folder`, and return its sizes and what the planner counts."""
-    from hydra_node.models import packaging
+    from hydra_node.models import compiler
     from hydra_node.models.huggingface import base_model
     from hydra_node.models.huggingface.tasks.language_modeling import language_loss
     from hydra_node.models.huggingface.tasks.text import PADDING, token_label_feed
@@ -86,7 +86,7 @@ def prepare(options: argparse.Namespace, folder: Path) -> tuple[dict[str, int], 
     module = base_model.select_trainable(model, TransformersRecipe(Task.CAUSAL_LM, lora=RANK)).eval()
     tokens = Feed(name="input", dtype="int32", minimum=0, maximum=vocabulary - 1, padding=PADDING)
     feeds = [tokens, token_label_feed(vocabulary)]
-    traced = packaging.trace(module, language_loss, feeds, [Bucket.of(options.tokens, rows=1)])
+    traced = compiler.trace(module, language_loss, feeds, [Bucket.of(options.tokens, rows=1)])
     if options.memory:
         plan = traced.fastest_plan(Budget(options.memory * 1e9))
     else:

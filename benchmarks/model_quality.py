@@ -54,10 +54,9 @@ from hydra_node.models.recipe import AUTO_MODEL
 from hydra_node.models.saving import save_model
 from hydra_node.roles.sponsor.jobs.candidates import open_candidates
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
-from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
+from hydra_node.roles.sponsor.jobs.plan import JobPlan, gather, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
-from hydra_node.roles.sponsor.jobs.training_data import gather
 
 MODE = result.Mode.PAID
 VOLUNTEERS = 16

@@ -16,13 +16,13 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.exact.tracing import Loss
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.models import builtin
+from hydra_node.models.compiler import trace
 from hydra_node.models.draft import IGNORE_INDEX, classification_loss
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.tasks.language_modeling import language_loss
 from hydra_node.models.huggingface.tasks.text import PADDING
 from hydra_node.models.huggingface.tasks.text_classification import TextClassification
 from hydra_node.models.memory_plan import Budget
-from hydra_node.models.packaging import trace
 from hydra_node.models.recipe import SmallModel, Task, TransformersRecipe
 
 CLASSES = 10

@@ -18,8 +18,8 @@ from harness import data
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.models import builtin, hyperparameters
+from hydra_node.models.builtin import LABEL_SMOOTHING, TableNetwork, build_table_network
 from hydra_node.models.recipe import SmallModel
-from hydra_node.models.table_network import LABEL_SMOOTHING, TableNetwork, build_table_network
 
 Matrix = npt.NDArray[np.float32]
 Integers = npt.NDArray[np.int64]

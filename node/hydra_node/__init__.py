@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from hydra_node.compute.exact.seeding import seeded as seeded
     from hydra_node.daemon.activity import Activity as Activity
     from hydra_node.daemon.activity import Earning as Earning
-    from hydra_node.dashboard.service import run_dashboard as run_dashboard
+    from hydra_node.dashboard.server import run_dashboard as run_dashboard
     from hydra_node.datasets.readers import ReadOptions as ReadOptions
     from hydra_node.errors import HydraError as HydraError
     from hydra_node.evaluation.curve import CurvePoint as CurvePoint

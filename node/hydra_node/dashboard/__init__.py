@@ -4,10 +4,10 @@ The page has no rules of its own. Whatever it does is a call of `Client` or `Hos
 opens jobs and campaigns only on a hosted network, where nothing costs money. On a public chain, it sends no
 transaction, and only shows, reviews and downloads.
 
-Start at `server`, which has the HTTP routes, and at `service`, which runs it. `launcher` opens it in a browser.
+Start at `server`, which has the HTTP routes and runs the dashboard. `launcher` opens it in a browser.
 
 - What the page shows: `view` reads the chain, from which `pages` and `training` build the JSON that the scripts in
   `static/` draw. `group` adds the people and computers of a hosted network, and `reviews` the items of a campaign.
 - What the page does: `commands` take a moment, and run within a request. `actions` can take hours, so each is saved
-  with its `uploads` as one of the `tasks`, and runs in a `worker` process that is started again after an interruption.
+  with its files as one of the `tasks`, and runs in a `worker` process that is started again after an interruption.
 """

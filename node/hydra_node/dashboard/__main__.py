@@ -13,7 +13,7 @@ from pathlib import Path
 
 from hydra_node.client.client import Client
 from hydra_node.daemon import background
-from hydra_node.dashboard.service import run_dashboard
+from hydra_node.dashboard.server import run_dashboard
 from hydra_node.errors import HydraError
 from hydra_node.events import DashboardStarted, Event
 from hydra_node.hosting.folder import HostFolder

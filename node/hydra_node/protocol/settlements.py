@@ -148,14 +148,13 @@ def round_stage(history: EventStore, job_id: int) -> VoteOpened | ResultProposed
 
 
 @contextlib.contextmanager
-def explain_missing_result(history: EventStore, job_id: int, what: str, alternative: str = "") -> Iterator[None]:
+def explain_missing_result(history: EventStore, job_id: int, what: str) -> Iterator[None]:
     """Turn a failed download of a job's files within the block into an error that says how long validators keep them.
 
     Args:
         history: The chain's events.
         job_id: The job or campaign to which the files belong.
         what: The subject of the error message, such as "the model of job 3".
-        alternative: Text to append to the remedy.
 
     Raises:
         ResultUnavailableError: The block raised `ContentNotFoundError`.
@@ -167,7 +166,7 @@ def explain_missing_result(history: EventStore, job_id: int, what: str, alternat
         period = f"until {format_timestamp(until)}" if until else f"for {RETENTION_DAYS} days after the job ends"
         raise ResultUnavailableError(
             f"{what} is unavailable: this node lacks it and no reachable peer provided it",
-            remedy=f"validators keep it {period}; retry when a node that has it is online{alternative}",
+            remedy=f"validators keep it {period}; retry when a node that has it is online",
         ) from error
 
 

@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from hydra_node import CampaignRequest, Client, JobRequest, TrainingOptions
-from hydra_node.dashboard.service import run_dashboard
+from hydra_node.dashboard.server import run_dashboard
 from hydra_node.datasets import audio
 from hydra_node.datasets.campaign_manifest import RowCheck
 from hydra_node.datasets.sharded import CampaignDataset, open_dataset

@@ -11,8 +11,8 @@ import aiohttp
 import pytest
 
 from hydra_node.chain.bindings.events import Revoked
-from hydra_node.dashboard import service
 from hydra_node.dashboard.actions import OUTPUT, ExportDataset, PlanJob, Predict, StartJob
+from hydra_node.dashboard.server import _keep_tasks_going
 from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState, TaskStatus
 from hydra_node.errors import HydraError
 from hydra_node.system import supervisor
@@ -88,7 +88,7 @@ async def test_a_withdrawal_deletes_the_download(runner: TaskRunner, campaign: i
     download = prepare_download(runner, 1)
     view = snapshot(make_event(Revoked, job_id=campaign, submission_id=7, contributor=ADA, deferred=False))
     watcher = MagicMock(snapshot=lambda overview: contextlib.nullcontext(view))
-    await service._keep_tasks_going(runner, watcher, MagicMock(), until=iter([False, True]).__next__)
+    await _keep_tasks_going(runner, watcher, MagicMock(), until=iter([False, True]).__next__)
     assert (download.archive() is None) == (campaign == 1)
 
 

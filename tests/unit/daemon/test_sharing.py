@@ -17,14 +17,14 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.p2p.host import API_FILE, Host
 from hydra_node.runner import disk
-from hydra_node.session.election import ElectionCandidate
+from hydra_node.session.node import ElectionCandidate
 from hydra_node.session.registry import Rank, processes, register, request_stop
 from tests.support.systems import WINDOWS
 
 
 @pytest.fixture(autouse=True)
 def fast_polls(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("hydra_node.session.election.POLL_SECONDS", 0.02)
+    monkeypatch.setattr("hydra_node.session.node.POLL_SECONDS", 0.02)
 
 
 @contextlib.asynccontextmanager

@@ -6,8 +6,8 @@ import pytest
 
 from hydra_node import Computer, ComputerState
 from hydra_node.devnet import jsonrpc
-from hydra_node.hosting.computer_reports import ComputerReports
 from hydra_node.hosting.members import GroupMember, HostService, MemberBook
+from hydra_node.hosting.server import ComputerReports
 
 ANN = GroupMember(name="Ann", key=b"a", account="0xa", welcome_wei=0, invitation=1)
 EVE = GroupMember(name="Eve", key=b"e", account="0xe", welcome_wei=0, invitation=1)

@@ -6,7 +6,7 @@ import torch
 import transformers
 
 from hydra_node.datasets import audio
-from hydra_node.models.huggingface.tasks import audio_windows
+from hydra_node.models.huggingface.tasks import transcription
 from hydra_node.models.huggingface.tasks.transcription import choose_vocabulary
 from tests.support.recordings import tone
 
@@ -14,13 +14,13 @@ EXTRACTOR = transformers.WhisperFeatureExtractor()
 
 
 def features_of(window):
-    return audio_windows.read_features(*(torch.tensor(window[name][None]) for name in ("input", "levels")))[0].numpy()
+    return transcription.read_features(*(torch.tensor(window[name][None]) for name in ("input", "levels")))[0].numpy()
 
 
 @pytest.mark.parametrize("seconds", [0.01, 2.005, 30])
 def test_a_short_window_is_the_start_of_whispers_own(seconds):
     clip = tone(440, seconds) // 4 + np.random.default_rng(0).integers(-99, 99, len(tone(440, seconds)), np.int16)
-    heard = features_of(audio_windows.make_window(clip, EXTRACTOR, padded_share=0, seed=1))
+    heard = features_of(transcription.make_window(clip, EXTRACTOR, padded_share=0, seed=1))
     own = EXTRACTOR(audio.to_waveform(clip), sampling_rate=audio.SAMPLE_RATE)["input_features"][0]
     frames = round(100 * seconds)
     assert frames <= heard.shape[1] <= min(3000, frames + 30)
@@ -28,7 +28,7 @@ def test_a_short_window_is_the_start_of_whispers_own(seconds):
 
 
 def test_whole_windows_have_the_speech_at_various_times_and_the_padding_of_each_runtime():
-    windows = [features_of(audio_windows.make_window(tone(440, 1), EXTRACTOR, 1, seed)) for seed in range(8)]
+    windows = [features_of(transcription.make_window(tone(440, 1), EXTRACTOR, 1, seed)) for seed in range(8)]
     assert {each.shape for each in windows} == {(80, 3000)}
     starts = [np.argmax(each.max(axis=0) > 1) for each in windows]
     assert max(starts) > 150 and len(set(starts)) > 4
@@ -37,7 +37,7 @@ def test_whole_windows_have_the_speech_at_various_times_and_the_padding_of_each_
 
 @pytest.mark.parametrize("seconds", [1, 3, 10])
 def test_one_long_clip_adds_no_padding_to_the_others(seconds):
-    share = audio_windows.choose_padded_share([seconds] * 4000 + [30])
+    share = transcription.choose_padded_share([seconds] * 4000 + [30])
     assert 0.01 < share <= 0.1 and share * 30 <= 0.41 * seconds
 
 

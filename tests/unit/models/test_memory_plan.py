@@ -16,10 +16,10 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import load_program
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.exact.weights import Encoding
-from hydra_node.models import packaging
+from hydra_node.models import compiler
 from hydra_node.models.draft import token_loss
 from hydra_node.models.huggingface import base_model
-from hydra_node.models.huggingface.tasks import chunked_loss
+from hydra_node.models.huggingface.tasks import language_modeling
 from hydra_node.models.huggingface.tasks.language_modeling import language_loss
 from hydra_node.models.huggingface.tasks.text import PADDING, token_label_feed
 from hydra_node.models.memory_plan import JOB_SHARE, Budget
@@ -47,7 +47,7 @@ def language_model(kind="llama", rank=1, **settings):
 @functools.cache
 def traced(rank=1, buckets=(8, 64)):
     module = language_model(rank=rank, intermediate_size=2048)
-    return packaging.trace(module, language_loss, FEEDS, [Bucket.of(length, rows=2) for length in buckets])
+    return compiler.trace(module, language_loss, FEEDS, [Bucket.of(length, rows=2) for length in buckets])
 
 
 def written(folder, plan):
@@ -124,8 +124,8 @@ def test_jobs_on_one_base_model_store_the_same_weights(tmp_path, monkeypatch):
     ],
 )
 def test_the_loss_in_chunks_is_the_models_own(kind, settings, monkeypatch):
-    monkeypatch.setattr(chunked_loss, "CHUNK_TOKENS", 8)
-    monkeypatch.setattr(chunked_loss, "MAX_WHOLE_LOGITS", 0)
+    monkeypatch.setattr(language_modeling, "CHUNK_TOKENS", 8)
+    monkeypatch.setattr(language_modeling, "MAX_WHOLE_LOGITS", 0)
     model = language_model(kind, **settings)
     tokens = torch.randint(VOCABULARY, (3, 7), generator=torch.Generator().manual_seed(0))
     logits = model(input_ids=tokens).logits
@@ -133,20 +133,22 @@ def test_the_loss_in_chunks_is_the_models_own(kind, settings, monkeypatch):
     heights = []
     model.get_output_embeddings().register_forward_hook(lambda _layer, _inputs, output: heights.append(output.shape[1]))
     for _ in range(2):
-        torch.testing.assert_close(chunked_loss.next_token_loss(model, tokens, targets), token_loss(logits, targets))
+        torch.testing.assert_close(
+            language_modeling.next_token_loss(model, tokens, targets), token_loss(logits, targets)
+        )
     assert heights == list(itertools.chain([8, 8, 5], [8, 8, 5]))
 
     heights.clear()
     responses = targets.where(torch.arange(7) >= torch.tensor([[4], [6], [7]]), -100)
-    with_slots = chunked_loss.next_token_loss(model, tokens, responses, slots=3)
+    with_slots = language_modeling.next_token_loss(model, tokens, responses, slots=3)
     torch.testing.assert_close(with_slots, token_loss(logits, responses))
     assert sum(heights) == 9
 
 
 def test_a_model_whose_decoder_is_its_output_layer_gets_its_loss_as_a_whole(monkeypatch):
-    monkeypatch.setattr(chunked_loss, "CHUNK_TOKENS", 8)
-    monkeypatch.setattr(chunked_loss, "MAX_WHOLE_LOGITS", 0)
+    monkeypatch.setattr(language_modeling, "CHUNK_TOKENS", 8)
+    monkeypatch.setattr(language_modeling, "MAX_WHOLE_LOGITS", 0)
     model = language_model("modernbert-decoder", intermediate_size=32, pad_token_id=0)
     tokens = torch.arange(21).view(3, 7)
     expected = token_loss(model(input_ids=tokens).logits, tokens)
-    torch.testing.assert_close(chunked_loss.next_token_loss(model, tokens, tokens), expected)
+    torch.testing.assert_close(language_modeling.next_token_loss(model, tokens, tokens), expected)

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 import torch
 
-from hydra_node.models.table_network import build_table_network
+from hydra_node.models.builtin import build_table_network
 
 
 def test_an_amount_that_is_mostly_zero_gets_several_bins_and_a_category_gets_one() -> None:

@@ -9,7 +9,7 @@ caches. `item_scorer` then asks three questions about each item:
 - Is it new? `copies` finds duplicates, with `photo_alignment` and `sound`. `prompt_answers` finds repeated answers.
 - Is it valid? `anomaly` checks its topic, `coherence` whether it is noise, and `labels` and `rare_labels` its label.
   `flag_rates` decides how many flagged items to reject.
-- Is it needed? `need` measures how little the reference has of its kind.
+- Is it needed? `item_scorer` measures how little the reference has of its kind.
 
 `rule` turns the verdicts into scores, `pay` turns scores into tokens, and `report` writes the document on which
 validators vote. `linalg` and `neighbors` provide reproducible arithmetic.

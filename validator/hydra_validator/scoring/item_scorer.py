@@ -2,6 +2,10 @@
 
 Copies and noise are refused from anybody. An item's topic and label are judged only as far as the reference set knows
 its class and the encoder its language. An invited contributor is believed where it merely differs from the reference.
+
+An item's *need* measures how little the reference set has of its kind. The greater it is, the more the item earns.
+Anybody can make an item that is far from the reference, by inventing or spoiling it. So need raises the pay of invited
+contributors only.
 """
 
 from collections import Counter
@@ -29,10 +33,10 @@ from hydra_validator.scoring.encoders.tables import TableEncoder
 from hydra_validator.scoring.encoders.texts import TextEncoder
 from hydra_validator.scoring.feature_store import FeatureStore
 from hydra_validator.scoring.labels import LabelChecker, LabelRange, LabelVerdict, TranscriptChecker
-from hydra_validator.scoring.need import NeedEstimator
+from hydra_validator.scoring.neighbors import nearest, squared_distances
 from hydra_validator.scoring.prompt_answers import Authorship
 from hydra_validator.scoring.rare_labels import reject_rare_labels
-from hydra_validator.scoring.rows import Integers, Mask, Rows, Values
+from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 
 Reasons = NDArray[np.object_]
 """For each item, why it is rejected, or "" if it is not."""
@@ -40,6 +44,8 @@ Signal = Callable[[Rows, Rows], Mask]
 """A check for noise, as in `coherence`. It takes the reference and one submission, and returns a mask of rejections."""
 _UNRELIABLE = 1 / 6  # the share of wrong labels beyond which those that cannot be checked are not believed
 _SAMPLE = 1024  # reference items that a `Signal` sees
+
+_NEIGHBORS, _NEED_SAMPLE = 5, 256
 
 
 class ScoredItems(NamedTuple):
@@ -368,3 +374,35 @@ def _signals(encoder: Encoder, unreadable: Sequence[str]) -> list[tuple[str, Sig
     if encoder.models.language is not None:
         signals.append((rule.INCOHERENT, coherence.reject_word_salad))
     return signals
+
+
+class NeedEstimator:
+    """Measures how much an item fills a gap in the sponsor's reference set, for a bonus to invited contributors.
+
+    An item's *gap* is its distance to the nearest reference items, relative to its distance to all of them.
+
+    Attributes:
+        reference: The reference's features (n, d), in random order.
+        usual: The sorted gaps (n,) of the reference's own items.
+        scarcity: The need (classes,) for each class, from 0 if it has an equal share to 1/2 if it is absent.
+    """
+
+    def __init__(self, reference: Rows, classes: int) -> None:
+        """Fit on a reference in random order."""
+        self.reference = reference.features
+        self.usual = np.sort(_gaps(reference.features, reference.features, leave_one_out=True))
+        counts = np.bincount(reference.labels, minlength=classes)
+        missing = np.maximum(0, 1 - counts * classes / len(reference))
+        self.scarcity = np.square(missing) / 2
+
+    def measure(self, rows: Rows) -> Values:
+        """Return how much each item (n,) is needed, from 0 if the reference has many like it to 1 if it has none."""
+        rank = np.searchsorted(self.usual, _gaps(rows.features, self.reference)) / len(self.usual)
+        # The eighth power keeps the bonus for real gaps: items that are like the reference get a ninth on average.
+        return np.asarray(np.maximum(np.square(np.square(np.square(rank))), self.scarcity[rows.labels]))
+
+
+def _gaps(features: Features, reference: Features, *, leave_one_out: bool = False) -> Values:
+    to_nearest = nearest(features, reference, _NEIGHBORS, leave_one_out=leave_one_out).sum(axis=1)
+    to_all = squared_distances(reference[:_NEED_SAMPLE], features).sum(axis=0)
+    return np.asarray(to_nearest / np.maximum(to_all, 1))

@@ -10,7 +10,7 @@ from hydra_node.cli.console.options import reject_conflicts
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.dashboard.launcher import open_in_browser
-from hydra_node.dashboard.service import WEB, run_dashboard
+from hydra_node.dashboard.server import WEB, run_dashboard
 from hydra_node.devnet import network_file
 from hydra_node.events import DashboardStarted
 from hydra_node.hosting.network import HostedNetwork

@@ -2,7 +2,7 @@
 
 Start with `finetuning.draft`, which prepares a job. It loads a `base_model`, decides on its `classification_head`, and
 has one of the `tasks` preprocess the rows. `warm_start` fits a classifier's output layer with a `linear_probe`, and
-`trainable_tokens` lets a language model learn its special tokens. `export_check` rehearses the export in advance.
+`trainable_tokens` lets a language model learn its special tokens.
 
 After training, `rebuilding` merges and writes the weights, and `processor_files` writes the tokenizer and the settings.
 """

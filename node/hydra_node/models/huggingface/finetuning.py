@@ -1,30 +1,40 @@
-"""Prepare a job that fine-tunes a transformers model, or trains one from scratch. `draft` tells the whole story."""
+"""Prepare a job that fine-tunes a transformers model, or trains one from scratch. `draft` tells the whole story.
 
+`check_export` rehearses the export of all but the weights, so that nobody pays to train a model that would not load.
+
+Texts that the tokenizer turns mostly into its unknown token are refused, such as Amharic for an English tokenizer.
+Letters are counted, and not tokens: one unknown token may stand for a whole sentence, or only for an emoji. Each text
+counts by itself, so that a readable language or prompt does not hide an unreadable one.
+"""
+
+import copy
 import pkgutil
+import unicodedata
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
+import transformers
 
 from hydra_node.compute import pretrained
 from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
+from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.datasets.splitting import describe_split, split_dataset
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.events import with_progress
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import phones
 from hydra_node.models.draft import Draft, count_trainable, explain_unsupported_model, store_samples
 from hydra_node.models.exported import data_terms
 from hydra_node.models.huggingface import base_model, classification_head, processor_files, tasks
-from hydra_node.models.huggingface.export_check import check_export
 from hydra_node.models.huggingface.tasks import target_slots
 from hydra_node.models.huggingface.tasks.preprocessor import Preprocessor
-from hydra_node.models.huggingface.tasks.readability import ReadabilityCheck
+from hydra_node.models.huggingface.tasks.text import load_tokenizer
 from hydra_node.models.huggingface.tasks.whisper import compare_sizes
 from hydra_node.models.huggingface.warm_start import warm_start
 from hydra_node.models.hyperparameters import (
@@ -34,10 +44,20 @@ from hydra_node.models.hyperparameters import (
     schedule,
     scored_rows,
 )
-from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
+from hydra_node.models.options import ANOTHER_MODEL, InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.models.sample_order import open_spool
+from hydra_node.models.text_preview import preview_text
+from hydra_node.system import filesystem
 from hydra_node.system.terminal import pluralize
+
+_CHECKED_ROWS = 8
+
+MULTILINGUAL_ENCODER = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
+MULTILINGUAL_DECODER = "Qwen/Qwen2.5-0.5B"
+_STRAY_SHARE = 0.01
+_STRAY_ROWS = 4
+_CHECKED_CHARACTERS = 20_000
 
 
 def draft(
@@ -244,3 +264,129 @@ def _choose_training_rows(available: Indices, count: int, options: TrainingOptio
         return available
     note(f"the job is shorter than one epoch: using a random {count:,} of the {len(available):,} training rows")
     return available[Sampler(options.seed, len(available)).permute(np.arange(count))]
+
+
+def check_export(files: Mapping[str, bytes], preprocessor: Preprocessor, data: DatasetReader, rows: Indices) -> None:
+    """Check that a job's config and tokenizer or processor can be saved and loaded again, and then encode rows alike.
+
+    Args:
+        files: The result of `processor_files.collect`.
+        preprocessor: The preprocessor that has encoded the job's rows.
+        data: The source dataset.
+        rows: The indices of the rows that were encoded. The first few are checked.
+
+    Raises:
+        UnsupportedModelError: The export would not load, or would read a row differently.
+    """
+    action = "load the config, tokenizer or image processor that this job would export"
+    with filesystem.scratch_folder("hydra-") as folder, pretrained.translate_library_errors(action, ANOTHER_MODEL):
+        pretrained.parse_config(files["config.json"]).save_pretrained(folder)
+        processor_files.write(files, folder, is_own=True)
+        transformers.AutoConfig.from_pretrained(folder, trust_remote_code=False)
+        if "generation_config.json" in files:
+            transformers.GenerationConfig.from_pretrained(folder)
+        if {"tokenizer_config.json", "preprocessor_config.json"} <= files.keys():
+            reloaded = transformers.AutoProcessor.from_pretrained(folder, trust_remote_code=False)
+        elif "tokenizer_config.json" in files:
+            reloaded = load_tokenizer(folder)
+        else:
+            reloaded = transformers.AutoImageProcessor.from_pretrained(folder, trust_remote_code=False, backend="pil")
+        for index, row in zip(rows, data.read(rows[:_CHECKED_ROWS]), strict=False):
+            if index in preprocessor.left_out:
+                continue
+            if _encode(preprocessor, reloaded, row) != _encode(preprocessor, preprocessor.processor, row):
+                raise UnsupportedModelError(
+                    f"the exported model would read row {index + 1:,} differently than the job",
+                    expected="a tokenizer and chat template that give the same tokens after they are saved and loaded",
+                    remedy=ANOTHER_MODEL,
+                )
+
+
+def _encode(preprocessor: Preprocessor, processor: Any, row: Row) -> list[bytes]:
+    """Return the fields of the samples that `processor` makes of a row, without counting the row again."""
+    trial = copy.copy(preprocessor)
+    trial.processor = processor
+    trial.changes = Counter()
+    return [np.asarray(value).tobytes() for sample in trial.encode(row) for value in sample.values()]
+
+
+@dataclass
+class ReadabilityCheck:
+    """Detects that a model's tokenizer cannot read the data, because it maps most letters to its unknown token.
+
+    Call `add` for every row, and then `conclude`.
+
+    Attributes:
+        tokenizer: A transformers tokenizer. An image processor has no unknown token, and always passes.
+        columns: The columns that training uses.
+    """
+
+    tokenizer: Any
+    columns: Sequence[Column]
+    _rows: int = 0
+    _unreadable: int = 0
+    _example: str = ""
+
+    def add(self, index: int, row: Row, samples: Sequence[Row]) -> None:
+        """Count the row at `index` as unreadable if the tokenizer loses over half the letters of one of its texts.
+
+        `samples` are the row's tokenized samples. If they have no unknown token, the texts need no closer look.
+        """
+        self._rows += 1
+        unknown = getattr(self.tokenizer, "unk_token_id", None)
+        if unknown is None or unknown == self.tokenizer.eos_token_id:  # GPT-2 names one, but reads any bytes
+            return
+        if not any(isinstance(ids, list) and unknown in ids for sample in samples for ids in sample.values()):
+            return
+        for column, text in self._texts(row):
+            if self._is_unreadable(text[:_CHECKED_CHARACTERS]):
+                self._unreadable += 1
+                self._example = self._example or f"row {index + 1:,}, column {column.name!r} ({preview_text(text, 40)})"
+                return
+
+    def conclude(self, note: Note, *, only_warns: bool = False) -> None:
+        """Report the rows that the tokenizer cannot read: as a warning to `note` if they are few, and otherwise by
+        raising.
+
+        Raises:
+            InvalidRequestError: More than a few rows are unreadable, and `only_warns` is false.
+        """
+        if not self._unreadable:
+            return
+        finding = (
+            f"the model reads {self._unreadable:,} of {self._rows:,} rows mostly as the unknown token "
+            f"{self.tokenizer.unk_token!r}, such as {self._example}"
+        )
+        are_stray = self._unreadable <= max(_STRAY_ROWS, _STRAY_SHARE * self._rows)
+        if are_stray and 2 * self._unreadable < self._rows:
+            note(f"WARNING: {finding}")
+            return
+        models = f"--model {MULTILINGUAL_DECODER}, which reads every script"
+        if any(column.role == "label" for column in self.columns):
+            models = f"--model {MULTILINGUAL_ENCODER} or the larger {models}"
+        if only_warns:
+            note(f"WARNING: {finding}; character n-grams will probably do better, or else {models}")
+            return
+        raise InvalidRequestError(
+            finding, remedy=f"remove those rows, or choose a multilingual model, such as {models}"
+        )
+
+    def _texts(self, row: Row) -> Iterator[tuple[Column, str]]:
+        """Yield a row's texts, except system prompts, with which a contributor could make good rows look unreadable."""
+        for column in self.columns:
+            cell = row[column.name]
+            if column.kind == "text" and column.role != "system":
+                yield column, cell or ""
+            elif column.kind == "messages":
+                yield from ((column, message["content"]) for message in cell or () if message["role"] != "system")
+
+    def _is_unreadable(self, text: str) -> bool:
+        ids = self.tokenizer(text, add_special_tokens=False)["input_ids"]
+        unknown = self.tokenizer.unk_token_id
+        known = self.tokenizer.decode([token for token in ids if token != unknown])
+        return 2 * _count_letters(known) < _count_letters(text)
+
+
+def _count_letters(text: str) -> int:
+    # Decomposed, because some tokenizers split a Korean syllable into its letters.
+    return sum(map(str.isalpha, unicodedata.normalize("NFKD", text)))

@@ -11,7 +11,6 @@ import pytest
 from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions, events
 from hydra_node.evaluation.metrics import Metric, Verdict
 from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel
-from hydra_node.roles.sponsor.jobs import training_data
 from tests.support.data import save_table
 from tests.support.model_cards import predictions, run_card_code, run_script
 from tests.support.training.pretrained import save_model
@@ -39,7 +38,7 @@ def table(rule, rows: int, seed: int) -> pd.DataFrame:
 
 
 def use_as_default(monkeypatch: pytest.MonkeyPatch, model: Path) -> None:
-    monkeypatch.setattr(training_data, "TEXT_MODEL", str(model))
+    monkeypatch.setattr("hydra_node.roles.sponsor.jobs.plan.TEXT_MODEL", str(model))
 
 
 def reviews(rows: int, seed: int, words=("apik", "elek", "biasa")) -> pd.DataFrame:

@@ -23,7 +23,7 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface import base_model, rebuilding
-from hydra_node.models.huggingface.tasks import chunked_loss
+from hydra_node.models.huggingface.tasks import language_modeling
 from hydra_node.models.huggingface.tasks.language_modeling import language_loss
 from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from hydra_node.models.recipe import Task, TransformersRecipe
@@ -104,8 +104,8 @@ def test_every_adapter_learns_and_survives_the_export(name, tmp_path):
 def test_long_padded_texts_train_a_16_bit_model_as_each_would_alone(name, tmp_path, monkeypatch):
     monkeypatch.setattr(attention, "CHUNK_QUERIES", 8)
     monkeypatch.setattr(attention, "MAX_KEPT_SCORES", 0)
-    monkeypatch.setattr(chunked_loss, "CHUNK_TOKENS", 16)
-    monkeypatch.setattr(chunked_loss, "MAX_WHOLE_LOGITS", 0)
+    monkeypatch.setattr(language_modeling, "CHUNK_TOKENS", 16)
+    monkeypatch.setattr(language_modeling, "MAX_WHOLE_LOGITS", 0)
     model, recipe = model_table.load(name, model_table.save(name, tmp_path))
     batch = model_table.batch(recipe.task)
     special_tokens = tuple(batch["input"][0, 3:5].tolist())
@@ -122,7 +122,7 @@ def test_long_padded_texts_train_a_16_bit_model_as_each_would_alone(name, tmp_pa
     heights = []
     module.get_output_embeddings().register_forward_hook(lambda _layer, _inputs, logits: heights.append(logits.shape))
     tracing.trace_forward(module, language_loss, batch)
-    assert max(shape[:2].numel() for shape in heights) == chunked_loss.CHUNK_TOKENS
+    assert max(shape[:2].numel() for shape in heights) == language_modeling.CHUNK_TOKENS
 
 
 @pytest.fixture

@@ -17,10 +17,10 @@ from hydra_node.datasets.features import to_features
 from hydra_node.datasets.readers.values import converter
 from hydra_node.errors import HydraError
 from hydra_node.models import builtin
+from hydra_node.models.builtin import TableNetwork
 from hydra_node.models.exported.prediction_code import prediction_code
 from hydra_node.models.exported.weights import write_description
 from hydra_node.models.recipe import RECIPE_KEY, WEIGHTS_FILE, NetworkRecipe, SmallModel, TableLayout
-from hydra_node.models.table_network import TableNetwork
 from tests.support.model_cards import card_predict
 
 LABEL = Column("y", "category", "label", ("label", "é", "7"))

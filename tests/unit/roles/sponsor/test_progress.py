@@ -7,7 +7,7 @@ import pytest
 from hydra_node import Computer, ComputerState
 from hydra_node.chain.contracts.lifecycle import TRAINING, UNDER_APPEAL, WAITING_FOR_TRAINERS, Phase
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.roles.sponsor.jobs.progress import JobProgress
+from hydra_node.roles.sponsor.jobs.follow import JobProgress
 
 ANN = Computer("Ann", False, ComputerState.PAUSED, "on battery", 4)
 BOB = Computer("Bob", False, ComputerState.AWAY, "", 2)

@@ -19,10 +19,9 @@ from hydra_node.evaluation.curve import (
 )
 from hydra_node.evaluation.validation_text import describe_results
 from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead
-from hydra_node.roles.sponsor.jobs.checkpoints import fetcher as fetcher_module
-from hydra_node.roles.sponsor.jobs.checkpoints.fetcher import steps_to_try
+from hydra_node.roles.sponsor.jobs.checkpoints import tracker
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder, RunTask
-from hydra_node.roles.sponsor.jobs.checkpoints.tracker import ends_soon, should_cancel
+from hydra_node.roles.sponsor.jobs.checkpoints.tracker import ends_soon, should_cancel, steps_to_try
 from hydra_node.roles.sponsor.jobs.follow import ModelExporter
 from hydra_node.roles.sponsor.jobs.trained_model import choose_step
 from hydra_node.runner.checkpoints import KeptCheckpoints
@@ -139,7 +138,7 @@ async def test_two_followers_take_turns(tmp_path: Path):
 
 
 def test_neighboring_steps_do_not_count_as_two_checkpoints():
-    assert [fetcher_module.next_due(latest, 100) for latest in (0, 100, 116, 199)] == [100, 200, 200, 300]
+    assert [tracker.next_due(latest, 100) for latest in (0, 100, 116, 199)] == [100, 200, 200, 300]
 
 
 async def test_a_validator_that_stalls_an_old_state_cannot_freeze_the_curve(tmp_path: Path, monkeypatch):
@@ -151,9 +150,7 @@ async def test_a_validator_that_stalls_an_old_state_cannot_freeze_the_curve(tmp_
             await asyncio.Event().wait()
         return state
 
-    fetcher = fetcher_module.CheckpointFetcher(
-        MagicMock(), MagicMock(), 1, digits_spec(steps=1000), KeptCheckpoints(tmp_path)
-    )
+    fetcher = tracker.CheckpointFetcher(MagicMock(), MagicMock(), 1, digits_spec(steps=1000), KeptCheckpoints(tmp_path))
     monkeypatch.setattr(fetcher, "_download", download)
     monkeypatch.setattr(fetcher, "_ask_for_saved_steps", AsyncMock(return_value={100, 101, 102}))
     monkeypatch.setattr(fetcher, "_transfer_seconds", lambda: 0.01)

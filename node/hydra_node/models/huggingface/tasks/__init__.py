@@ -3,10 +3,9 @@
 Each task is a subclass of `preprocessor.Preprocessor`, which a member of `recipe.Task` names. Start with
 `text_classification`, the simplest one.
 
-- `text_classification` and `language_modeling` share the tokenizer in `text`, and `readability` checks that it knows
-  the data's script. `chat` tokenizes conversations, and `chunked_loss` keeps the logits small.
+- `text_classification` and `language_modeling` share the tokenizer in `text`. `chat` tokenizes conversations.
 - `image_classification` classifies photos.
-- `transcription` trains `whisper` on the spectrograms from `audio_windows`.
+- `transcription` trains `whisper` on the spectrograms of clips.
 
 Both tasks that write text use `target_slots` to compute logits only for the tokens that count toward the loss.
 """

@@ -1,13 +1,12 @@
 """A sponsor's side of training a model, as a paid job or on this machine. Start at `create.create_job`.
 
-1. A `request` names the data and the model. `inputs` resolves those names, and `training_data` makes one dataset of
-   them.
+1. A `request` names the data and the model. `inputs` resolves those names.
 2. `plan` traces the model and times it, and `crowd` fits the batch to many trainers. `price` derives the terms on
    chain, and `plan_report` shows all this to the sponsor.
-3. `create` escrows the reward, and `follow` reports the job's `progress` until its end. `local` instead trains the same
+3. `create` escrows the reward, and `follow` reports the job's progress until its end. `local` instead trains the same
    plan without a chain. Both score their `checkpoints` on held-out rows along the way.
 4. `trained_model` finds the best checkpoint, and `candidates` compares it with the baseline. `export` saves the winner
-   with a `model_card`, whose `assurance` says how far the trainers must be trusted.
+   with a model card, whose `assurance` says how far the trainers must be trusted.
 5. `evaluate` scores models on any test set. `records` keeps such results on disk.
 
 The scores themselves come from the package `hydra_node.evaluation`.
