@@ -177,7 +177,7 @@ class RunningHost:
 
         Meanwhile, the jobs and campaigns of removed members are canceled.
         """
-        funds = await asyncio.to_thread(Treasury, self._folder)
+        funds = await asyncio.to_thread(Treasury, self._folder, repairs_outbox=True)
         deployment = await asyncio.to_thread(funds.deploy)
         self._contracts = (funds, deployment)
         book = self._book

@@ -75,13 +75,14 @@ def wallet_of(folder: HostFolder) -> Wallet:
 class Treasury:
     """The account that deploys a running hosted network's contracts, and gives its members their tokens and gas.
 
-    Its methods block.
+    Its methods block. With `repairs_outbox`, a damaged transaction outbox is replaced; see `chain.tx.repair`.
     """
 
-    def __init__(self, folder: HostFolder) -> None:
+    def __init__(self, folder: HostFolder, *, repairs_outbox: bool = False) -> None:
         self.folder = folder
         self.rpc = Rpc(folder.access(OPERATOR).url, chain_id=HOSTED_CHAIN)
-        self.sender = Sender(self.rpc, wallet_of(folder), private_directory(folder.path / "treasury"))
+        state_dir = private_directory(folder.path / "treasury")
+        self.sender = Sender(self.rpc, wallet_of(folder), state_dir, repairs_outbox=repairs_outbox)
 
     def deploy(self) -> Deployment:
         """Deploy the contracts if the network is new, and return their addresses.

@@ -38,6 +38,8 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 DEFAULT_WALLET = "me"
 STOPPING_PATIENCE_SECONDS = 3.0
+LEDGERS_FOLDER = "ledgers"
+"""The folder, within a node's data directory, in which a gateway records its browsers' work and pay."""
 
 
 class NoNetworkError(HydraError):
@@ -362,6 +364,8 @@ class Session:
             self.accounts_folder,
             max_fee=self.max_fee,
             patience=math.inf if daemon else None,
+            # Only the outbox tells which of its visitors a gateway has paid.
+            repairs_outbox=daemon and not (self.node_folder / LEDGERS_FOLDER).exists(),
             only_to_withdraw=self.only_to_withdraw,
         )
         chain.drand_relays = self.config.drand

@@ -53,7 +53,9 @@ def test_damage_to_an_old_event_is_repaired_and_never_hides_it(
 
 
 @pytest.mark.parametrize("marker", [b"SQLite format 3", b'"signed_at"'], ids=["header", "value"])
-def test_a_damaged_outbox_is_refused(anvil_network: Network, tmp_path: Path, marker: bytes) -> None:
+def test_only_an_unattended_role_replaces_a_damaged_outbox(
+    anvil_network: Network, tmp_path: Path, marker: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     rpc = anvil_network.rpc
     wallet = anvil_network.account().wallet
     receiver = Wallet.create().address
@@ -65,6 +67,13 @@ def test_a_damaged_outbox_is_refused(anvil_network: Network, tmp_path: Path, mar
         damage(file, marker, b"\xff" + os.urandom(4))
         with pytest.raises(DamagedOutboxError):
             Sender(rpc, wallet, tmp_path).recently_interrupted()
+
+        monkeypatch.setattr("hydra_node.chain.tx.repair.POLL_SECONDS", 0)
+        monkeypatch.setattr(rpc.outages, "report", lambda _waiting: rpc.request("evm_mine"))
+        repaired = Sender(rpc, wallet, tmp_path, repairs_outbox=True)
+        assert balance(anvil_network, receiver) == 1, "it did not wait until the chain showed the pending call"
+    repaired.send(gift(receiver, 2))
+    assert balance(anvil_network, receiver) == 3
 
 
 def test_a_call_whose_nonce_another_machine_took_is_paid_once(anvil_network: Network, tmp_path: Path) -> None:

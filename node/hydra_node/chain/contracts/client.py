@@ -250,6 +250,7 @@ def connect(
     *,
     max_fee: int = DEFAULT_MAX_FEE,
     patience: float | None = None,
+    repairs_outbox: bool = False,
     only_to_withdraw: bool = False,
 ) -> ChainClient:
     """Connect to a chain and verify that the contracts are deployed on it.
@@ -262,6 +263,7 @@ def connect(
             from the same account must share it.
         max_fee: The most wei that one transaction may cost.
         patience: Seconds for which an outage is retried once the endpoint has worked. The default suits a command.
+        repairs_outbox: Whether to replace a damaged outbox; see `tx.repair`.
         only_to_withdraw: Whether to accept an older release's contracts, of which only `chain.frozen_abi` can be used.
 
     Returns:
@@ -278,7 +280,7 @@ def connect(
     folder = state_dir or deployment_path.parent
     rpc = open_endpoint(rpc_url, deployment, folder, patience)
     deployment.check(rpc)
-    sender = Sender(rpc, wallet, folder, max_fee=max_fee) if wallet else None
+    sender = Sender(rpc, wallet, folder, max_fee=max_fee, repairs_outbox=repairs_outbox) if wallet else None
     client = ChainClient(rpc, deployment, sender, folder)
     _ = client.currency  # read now, so that showing an amount never waits for the chain
     return client

@@ -165,6 +165,13 @@ class Outbox:
         with self._lock:
             self._db.close()
 
+    def check(self) -> None:
+        """Check the integrity of the whole outbox file and its entries. Raises `DamagedOutboxError`."""
+        (verdict,) = self._execute("PRAGMA integrity_check(1)")[0]
+        if verdict != "ok":
+            raise self._damaged(verdict)
+        self.entries()
+
     def entry(self, number: int) -> OutboxEntry:
         """Return the recorded transaction with this `number`. Raises `HydraError` if there is none."""
         found = self._select("number = ?", number) if 0 < number <= _MAX_SQLITE_INTEGER else []

@@ -42,6 +42,7 @@ from hydra_node.chain.tx.fees import (
     market_fees,
 )
 from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Outbox, OutboxEntry, TxAttempt, TxState, warn_on_failure
+from hydra_node.chain.tx.repair import replace_if_damaged
 from hydra_node.chain.tx.tracker import MAX_TRANSACTION_GAS, Tracker, simulate
 from hydra_node.chain.tx.transactions import (
     TIMEOUT,
@@ -188,6 +189,7 @@ class Sender:
         bump_blocks: The number of blocks that must also pass before it is replaced.
         max_fee: The most wei that one transaction may cost; see `fee_cap`.
         finality: The number of further blocks after which a transaction is final. The default depends on the chain.
+        repairs_outbox: Whether to replace a damaged outbox with an empty one. `repair` explains when that is safe.
 
     Attributes:
         before_use: Called before a caller's first look at the outbox, so that what a host has lost is sent first.
@@ -203,6 +205,7 @@ class Sender:
         bump_blocks: int = BUMP_BLOCKS,
         max_fee: int = DEFAULT_MAX_FEE,
         finality: int | None = None,
+        repairs_outbox: bool = False,
     ) -> None:
         self._rpc = rpc
         # A host can claim any chain ID and invent any state, so it could have anything signed. All signatures come
@@ -216,6 +219,8 @@ class Sender:
         self._max_fee = max_fee
         self._chain = chain_name(rpc)
         path = outbox_path(self._chain, wallet.address, state_dir)
+        if repairs_outbox:
+            replace_if_damaged(rpc, wallet.address, path)
         self.outbox = Outbox(path)
         self.tracker = Tracker(rpc, wallet.address, self.outbox, finality=finality)
         self._locked = partial(lock_account, path.with_suffix(".lock"), self.address, LOCK_SECONDS, rpc.outages)

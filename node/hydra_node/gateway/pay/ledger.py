@@ -26,6 +26,7 @@ from hydra_node.chain.database import open_database, transaction
 from hydra_node.chain.deployment import chain_name
 from hydra_node.errors import HydraError
 from hydra_node.gateway.pay import invitations
+from hydra_node.session.session import LEDGERS_FOLDER
 from hydra_node.system import filesystem
 
 BASIS_POINTS = 10_000
@@ -183,7 +184,7 @@ def ledger_path(client: ChainClient, node_folder: Path) -> Path:
 
     Each deployment of the contracts has its own file, because their job IDs overlap.
     """
-    return node_folder / "ledgers" / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}.sqlite"
+    return node_folder / LEDGERS_FOLDER / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}.sqlite"
 
 
 class BrowserLedger:
