@@ -217,8 +217,10 @@ def print_event(event: Event) -> None:
 
 
 class Locked(Event, frozen=True):
-    """Tokens of this wallet that the contracts still hold, as the message says, until `until_at` at the latest if
-    known.
+    """An event that reports tokens of this wallet which the contracts still hold, such as a stake.
+
+    The message describes them. `until_at` is the latest chain time at which they become free, or None if that is
+    unknown.
     """
 
     until_at: int | None
@@ -302,12 +304,18 @@ class Progress(Event, frozen=True):
 
 
 class ModelExported(Event, frozen=True, tag="model"):
-    """The model after `step` optimizer steps was written to `file`.
+    """An event that reports that a job's model has been written to disk.
 
-    `metrics` has the "step", "loss", "samples" and any "accuracy" on the held-out rows, "before" and "after" training.
-    It is empty unless this machine has created the job. Until the job `is_final`, an audit may still find a false step.
-    `assessment` has the fields of an `Assessment` as JSON values, if the model was compared with a baseline. If it says
-    `exports_baseline`, the file holds the baseline, and the `metrics` of the discarded model are under `trained`.
+    Attributes:
+        cid: The model's CID.
+        file: The path to which the model was written.
+        metrics: The "step", "loss", "samples" and any "accuracy" on the held-out rows, under the keys "before" and
+            "after" training. It is empty unless this machine has created the job.
+        step: The number of optimizer steps that led to the model.
+        is_final: Whether the job's result is final. Until then, an audit may still find a false step.
+        assessment: The fields of an `Assessment` as JSON values, if the model was compared with a baseline. If its
+            `exports_baseline` is true, `file` holds the baseline, and the figures of the discarded model are under the
+            key "trained" of `metrics`.
     """
 
     cid: str

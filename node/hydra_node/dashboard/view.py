@@ -94,7 +94,10 @@ class ChainWatcher:
         self._viewed.close()
 
     def names(self) -> dict[str, str]:
-        """Ask a host for the names of its people and members, by address. Only its owner gets any. Blocking."""
+        """Return the names of a hosted network's people and members, by account address. Blocking.
+
+        The result is empty unless this client belongs to the owner of a hosted network.
+        """
         rpc = self._client.rpc
         return dict(rpc.request(greeting.NAMES)) if rpc.host_key else {}
 

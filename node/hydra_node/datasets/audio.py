@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from av.container import InputContainer
 
 SAMPLE_RATE = 16_000
-"""Samples per second."""
+"""The number of audio samples per second in every recording that Hydra stores."""
 MAX_SECONDS = 30
 MAX_SAMPLES = MAX_SECONDS * SAMPLE_RATE
 FULL_SCALE = 32_768
-"""Dividing a clip by this gives a waveform between -1 and 1."""
+"""The largest magnitude of an int16 audio sample. Dividing by it gives a waveform between -1 and 1."""
 SUFFIXES = (".wav", ".flac", ".mp3", ".ogg", ".oga", ".opus", ".webm", ".weba", ".m4a", ".mp4", ".aac", ".amr", ".awb",
             ".3gp", ".3gpp", ".3ga", ".aif", ".aiff", ".caf", ".wma", ".au", ".gsm", ".spx", ".sph")  # fmt: skip
 """The file endings that count as audio. Some cannot be decoded, but a table that names such files is still speech data.

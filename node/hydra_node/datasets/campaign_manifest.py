@@ -109,7 +109,10 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
             raise MalformedManifestError(f"invalid entry of submission {self.submission}", expected=expected)
 
     def row_checks(self) -> list[RowCheck]:
-        """Return the result of the review for each accepted item, in order. An item without one counts as unchecked."""
+        """Return what the review has found about each accepted item of this submission, in order.
+
+        An item that was not reviewed gets a `RowCheck` with the default values, which mean "unchecked".
+        """
         known = {check.item: check for check in self.checks}
         return [known.get(index) or RowCheck(index) for index in self.accepted]
 
@@ -129,8 +132,9 @@ class Reference(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The description of the dataset that a campaign has collected. Its rows are the accepted items, then the
-    reference.
+    """The description of the dataset that a campaign has collected.
+
+    The dataset's rows are the contributors' accepted items, followed by the sponsor's own examples.
 
     Attributes:
         columns: The columns of every row.
@@ -142,8 +146,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             only a validator's checks have accepted them.
         entries: The accepted items of each submission.
         reference: The sponsor's own examples, if the dataset includes them.
-        groups: For each class and then each wanted group: its number, and how many of its items the reference had, were
-            submitted and were accepted.
+        groups: One tuple for each class, and then for each group in `wanted`. It holds the number of the class or
+            group, and three counts of its items: among the sponsor's examples, submitted, and accepted.
         wanted: The names of the groups, such as dialects, of which the sponsor asked for more.
         prompted: The columns that the sponsor supplied, such as the sentences to read.
         languages: The languages of the data, as ISO 639 codes.

@@ -73,7 +73,10 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
     @cached_property
     def spellings(self) -> dict[str, str]:
-        """The spelling of each category's name by its case-folded form. Names that differ only in case are left out."""
+        """A map from each category's case-folded name to the name as this column spells it: "north" to "North".
+
+        Names that differ only in case from another name of the column are ambiguous, and are left out.
+        """
         counts = Counter(name.casefold() for name in self.names)
         return {name.casefold(): name for name in self.names if counts[name.casefold()] == 1}
 

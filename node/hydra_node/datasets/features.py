@@ -36,7 +36,11 @@ def feature_shape(columns: Sequence[Column]) -> tuple[int, ...]:
 
 
 def never_missing(column: Column) -> bool:
-    """Return whether a column is a numeric input that had no missing values, so that no feature can mark one."""
+    """Return whether a column is a numeric input that is declared to have no missing values.
+
+    The built-in networks get no missing-value indicator for such a column, so they cannot represent an empty cell in
+    it.
+    """
     return column.kind == "number" and column.role == "input" and not column.missing
 
 

@@ -31,7 +31,7 @@ _HASH_DOMAIN = b"hydra-item-2"
 _CELL_ERRORS = (ValueError, struct.error, RecursionError)
 
 Item = bytes
-"""One encoded row."""
+"""One row of data in the canonical bytes in which it is submitted to a campaign, hashed and scored."""
 
 Cells = dict[str, Any]
 """An item's values by column name. They have the types of a `Row`'s, with two exceptions.

@@ -97,7 +97,11 @@ class Lineage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return sum(span.rows for span in self.spans if span.origin in origins)
 
     def rows_outside(self, origins: Container[RowOrigin]) -> Iterator[bool]:
-        """Yield for each row whether it came from none of these submissions, and then True forever."""
+        """Yield for each row of the dataset True, unless the row came from one of the submissions in `origins`.
+
+        This is a mask for leaving out those submissions. A lineage need not list the dataset's last rows, so the
+        iterator never ends: it goes on yielding True.
+        """
         return (origin not in origins for origin in self.row_origins())
 
     def without(self, origins: Container[RowOrigin]) -> "Lineage":

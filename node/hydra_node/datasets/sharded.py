@@ -100,8 +100,10 @@ class DatasetReader(ABC):
         return any(column.kind == "audio" for column in with_role(self.declared_columns, "input"))
 
     def high_cardinality_columns(self) -> dict[str, int]:
-        """Return the columns to which contributors added more than MAX_NEW_CATEGORIES, each with how many names to
-        keep.
+        """Find the categorical columns to which contributors have added more than `MAX_NEW_CATEGORIES` new values.
+
+        Returns:
+            For the name of each such column, the number of its categories that training keeps.
         """
         limits = {column.name: len(column.names) + MAX_NEW_CATEGORIES for column in self.declared_columns}
         return {column.name: limits[column.name] for column in self.columns if len(column.names) > limits[column.name]}

@@ -33,9 +33,15 @@ from hydra_node.system.terminal import pluralize
 
 DEFAULT_SHARE = 0.1
 MIN_SPEAKERS = 5
-"""With fewer speakers, holding one out would cost the training too many of its voices."""
+"""The fewest speakers that a speech dataset needs for whole speakers to be held out for validation.
+
+With fewer, holding one out would take too large a part of the voices from training.
+"""
 MIN_SENTENCES = 30
-"""Fewer different transcripts are a closed set, such as digits or commands, all of which the model must learn."""
+"""The number of different transcripts below which speech data with many repetitions counts as a fixed vocabulary.
+
+Examples are digits or commands. The model must learn all of those, so no sentence is held out for validation.
+"""
 _EXCESS_SHARE = 0.25  # by which the held-out rows may exceed their intended share, since copies come as a whole
 _CHANCE_DEVIATIONS = 3.5  # which one honest dataset in thousands exceeds
 _MIN_TEST_CLIPS = 4  # fewer test sentences may have come to a speaker by chance

@@ -219,7 +219,7 @@ PROGRAMS: dict[str, Callable[[ChainSpec, str], Iterator[str]]] = {
     "ganache": _ganache,
     "anvil": _anvil,
 }
-"""Command-line builders by chain kind. Each takes a spec and a port."""
+"""For each kind of local chain, the function that yields its command line, given a `ChainSpec` and a port."""
 
 
 def node_program() -> str:

@@ -26,7 +26,10 @@ from hydra_node.system.schema import count_json_values
 MAX_BODY_BYTES = 512 << 10
 MAX_DATA_BYTES = 128 << 10
 MAX_JSON_VALUES = 10_000
-"""The most values in a request, which is parsed in the event loop. A query for logs has about 100."""
+"""The most JSON values that one JSON-RPC request may contain. For comparison, a query for logs has about 100.
+
+Requests are parsed in the event loop, so a huge one would stall the server.
+"""
 FAILED = -32000
 INVALID_REQUEST = -32600
 METHOD_NOT_FOUND = -32601

@@ -10,7 +10,7 @@ from hydra_node.system.schema import Document
 
 NAME = "network.json"
 DEPLOYMENT = "deployment.json"
-"""The file beside it that holds the contracts' addresses."""
+"""The name of the file in a devnet's folder that holds the contracts' addresses."""
 
 
 class InvalidNetworkFileError(HydraError):

@@ -15,7 +15,10 @@ from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction, 
 from hydra_node.evaluation.results import Assessment, Baseline, Example, Slice, Validation
 
 TOLERATED_LOSS = 0.02
-"""How much worse than the baseline an exported model may really be: in accuracy, or as a share of an error."""
+"""How much worse than the baseline a trained model may be, at the low end of its 95% interval, and still be exported.
+
+For an accuracy, this means 2 percentage points. For an error metric, it means 2% of the baseline's error.
+"""
 EXAMPLES = 3
 _FEW_ROWS = 30
 
@@ -142,9 +145,15 @@ def _gain_from_refitting(baseline: Baseline, held_out: int) -> float:
 
 
 def is_at_least_as_good(metric: Metric, change: Change, handicap: float = 0.0) -> bool:
-    """Return whether a model scores at least as well as its reference, and is shown not to be noticeably worse.
+    """Return whether a model passes the test of non-inferiority against a reference model, such as the baseline.
 
-    Unless the model wins clearly, the reference counts as better by `handicap` than it has scored.
+    It passes if it is significantly better. Otherwise it must score at least as well, and the 95% interval of the
+    difference must rule out that it is worse by more than `TOLERATED_LOSS`.
+
+    Args:
+        metric: What the scores measure.
+        change: The comparison of the two models on the same rows.
+        handicap: An amount by which the reference's score is improved first, unless the model is significantly better.
     """
     if change.verdict is Verdict.BETTER:
         return True

@@ -20,7 +20,10 @@ MAX_SAMPLES = 10_000
 PATIENCE = 3
 """After how many checkpoints without an improvement early stopping ends a run."""
 MIN_SCORED_LABELS, MIN_SCORED_TEXTS = 200, 24
-"""The fewest validation samples that a checkpoint is scored on, if there are so many. A text has many targets."""
+"""The fewest validation samples on which a checkpoint is scored, for a model that predicts labels or writes text.
+
+A text model needs fewer, because each token of a sample counts toward its loss. A job that has fewer samples uses all.
+"""
 CURVE_SHARE = 0.06
 """The share of a run's computation that scoring its checkpoints may take, unless too few samples would be scored."""
 _SCORING_COST = 1 / 3  # of training on the same sample
@@ -34,9 +37,9 @@ class Criterion(StrEnum):
     """The validation metric by which the best checkpoint of a training run is chosen."""
 
     ACCURACY = "accuracy"
-    """For one class per sample. The loss, which often rises while a classifier still improves, only breaks ties."""
+    """For classifiers: the highest accuracy wins. The loss, which may rise as accuracy improves, breaks ties."""
     LOSS = "loss"
-    """For every other task."""
+    """For every task but classification: the checkpoint with the lowest validation loss wins."""
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ from hydra_node.protocol.campaigns.wanted_groups import Condition
 MAX_GROUPS = 300
 
 Group = tuple[Condition, ...]
-"""The conditions that define a group of rows, such as `dialect=north`, in the terms of a campaign's `--want`."""
+"""The conditions on columns that a row must all meet to belong to a group, such as `dialect=north`."""
 
 
 class SliceRows(NamedTuple):

@@ -24,7 +24,10 @@ class Metric(StrEnum):
     CHARACTER_ERROR = "character error"
     """For transcription: the substituted, missing and inserted characters for each one of the true transcripts."""
     WORD_ERROR = "word error"
-    """The same for words. It is reported too, but decides nothing: with long words, it stays high until late."""
+    """For transcription: the substituted, missing and inserted words for each word of the true transcripts.
+
+    It is only reported, and no decision rests on it: in a language with long words, it hides early progress.
+    """
     LOSS = "loss"
     """The training objective, which stands in for the task's metric where that is too costly or unknown."""
 

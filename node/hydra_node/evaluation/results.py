@@ -102,10 +102,16 @@ class WordScore(msgspec.Struct, frozen=True):
 
 
 class Slice(msgspec.Struct, frozen=True):
-    """The score on the test rows that meet some conditions, such as "sex=Female, income=high".
+    """A model's score on a subset of a test set's rows, such as one class or one group.
 
-    For speech, the `score` is the character error. `words` has further results of the same model, and `reference_words`
-    those of the model that `change` compares it with.
+    Attributes:
+        name: The conditions that the rows meet, such as "sex=Female, income=high".
+        kind: Whether these are all rows, a class, a group or a subgroup.
+        rows: The number of rows.
+        score: The model's score on them. For speech, this is the character error.
+        change: The comparison with a reference model on the same rows, if there is one.
+        words: For speech, the model's word error.
+        reference_words: For speech, the word error of the reference model.
     """
 
     name: str

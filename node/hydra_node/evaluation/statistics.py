@@ -23,10 +23,11 @@ The folds share their training rows, so their errors are correlated, and the usu
 and Tibshirani 2021, arXiv 2104.00673). `benchmarks.intervals` measures the coverage that this factor gives.
 """
 SELECTION_VARIANCE = 1.5
-"""The factor that allows for a checkpoint having been chosen on the same rows on which it is then scored.
+"""The factor by which a score's variance is multiplied if the checkpoint was chosen on the rows that also score it.
 
-Of ten checkpoints, the best is ahead by chance more often than a single one would be. Ten strongly correlated tests
-count about as much as the square root of their number (Tukey, Ciminera and Heyse 1985), which this factor matches.
+The best of ten checkpoints is ahead by chance more often than a single one would be, so it needs a stricter test. This
+factor has about the effect of a correction for three comparisons. Ten strongly correlated tests count as about that
+many, the square root of their number (Tukey, Ciminera and Heyse 1985).
 """
 _QUANTILE = (1 + CONFIDENCE) / 2
 

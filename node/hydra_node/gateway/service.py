@@ -50,7 +50,8 @@ MIN_PAYOUT = "0.001"
 PROBATION = 8
 """How many of each browser connection's first results a host's page recomputes, in addition to its random checks.
 
-One false result can get the page expelled from a job, and the job may have no other trainer.
+This exposes a faulty device early. The page takes part in a job as one trainer, which validators can expel for a single
+false result, and a small group's job may have no other trainer.
 """
 RESTART_SECONDS = 60.0  # after which a host's page trains again, if its trainer has failed
 

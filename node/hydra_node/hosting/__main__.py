@@ -22,7 +22,10 @@ from hydra_node.system import filesystem, processes, supervisor
 
 RETRY_SECONDS = 10.0
 SWITCH_SECONDS = 0.001
-"""How long py-evm may keep the interpreter from the event loop, which also relays."""
+"""The interval at which Python switches threads in the host's process, for `sys.setswitchinterval`.
+
+It is short, so that a thread that executes contracts does not delay the event loop, which relays members' traffic.
+"""
 
 _log = logging.getLogger("hydra_node.hosting")
 

@@ -1,8 +1,11 @@
-"""How a host cancels its members' jobs and campaigns. Its treasury is the contracts' *operator*, which may cancel any.
+"""Cancel the jobs and campaigns of a hosted network's members, above all those of a member who has been removed.
+
+The host's treasury account is the contracts' *operator*, which may cancel any job or campaign.
 
 A removal changes the member list, and a cancellation is a transaction, so the two cannot happen in one step. The host
 may be killed between them, and a job that the member has opened just before may be mined just after. The host therefore
-keeps no list of what it has yet to cancel. Whenever the member list or the chain changes, it compares the two again.
+keeps no list of what it has yet to cancel. Whenever the member list or the chain changes, it looks again for running
+jobs of removed members.
 """
 
 import asyncio

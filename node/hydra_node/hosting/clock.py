@@ -1,14 +1,14 @@
 """The clock of a hosted chain, which stands still only while the host's process or its validator is down.
 
 Every period and deadline of the contracts is in chain time. So instead of extending each of them after downtime, the
-host lets no time pass during it. The clock resumes where it stopped, whatever the machine's own clock says. Nothing
-that members do, or fail to do, enters into it: a host that nobody can reach keeps running, and long durations see its
-jobs and campaigns through the night.
+host lets no time pass during it. The clock resumes where it stopped, whatever the machine's own clock says. Members
+cannot stop the clock. It also runs while none of them can reach the host, so jobs and campaigns rely on long durations
+to outlast a night in which the members are offline.
 
 On other chains, time passes because empty blocks are mined, and every block stays on disk for good. A hosted chain
 instead publishes its time beside its latest block, and answers calls as of that time. A client that sees a deadline
-pass then sends the transaction that is due, and only that needs a block. The one exception is the draw of a committee,
-whose seed is the hash of a later block.
+pass then sends the transaction that is due, and only that needs a block. Empty blocks are mined only for the random
+draw of a committee of validators, whose seed is the hash of a later block.
 """
 
 import time
@@ -24,9 +24,15 @@ from hydra_node.devnet.embedded.producer import BlockProducer
 
 TICK_SECONDS = 0.05
 MAX_TICK_SECONDS = 5.0
-"""The most that one tick counts. A longer gap between two ticks means that the machine was asleep."""
+"""The most seconds by which one call of `PausingProducer.tick` advances a hosted chain's clock.
+
+A longer gap between two calls means that the machine was asleep, which must not bring deadlines closer.
+"""
 SEED_BLOCKS = 2
-"""The blocks that must follow a request for a draw: one whose hash is the seed, and one from which it can be read."""
+"""How many blocks must be mined after a contract has requested the random draw of a committee of validators.
+
+The hash of the first is the draw's seed. A contract can read that hash only from the second block on.
+"""
 _TIME_BYTES = 8
 
 

@@ -28,9 +28,12 @@ from hydra_node.system.logs import log_refusal
 log = logging.getLogger(__name__)
 
 MAX_CONNECTIONS = 48
-"""For each member. A further one replaces the oldest."""
+"""The most connections that one member may have to the hosted chain. A further one replaces the member's oldest."""
 MAX_MEMBER_REQUESTS = 16
-"""The most that run at once for all members together, which leaves threads for the validator and the host itself."""
+"""The most JSON-RPC requests that a hosted chain serves at once for all members together.
+
+The limit leaves threads free for the requests of the validator and of the host itself.
+"""
 IDLE_SECONDS = 2 * MAX_IDLE_SECONDS
 SEND_SECONDS = 600.0
 
@@ -55,7 +58,10 @@ class Caller:
 
 
 Admit = Callable[[bytes, Application | None], Refusal | None]
-"""Decides about the caller with a public key, and records it as a member if its application is valid."""
+"""A callback that decides whether a caller may connect to a hosted chain. It returns None to admit, or else a refusal.
+
+It takes the caller's public key and any application to join. A valid application makes the caller a member.
+"""
 
 
 class ChainEndpoint:

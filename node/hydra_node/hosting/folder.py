@@ -53,7 +53,7 @@ class HostOptions(Options):
     web: str = "127.0.0.1:0"
     """HOST:PORT of the organizer's page. Default: a free port that only this computer can reach."""
     at_boot: Annotated[bool, Flag("--at-boot/--not-at-boot", common=True)] = True
-    """Start again after a reboot. At first, it does."""
+    """Start the network again after a reboot. This is on for a new network."""
 
     def _validate(self) -> None:
         if not (is_name(self.address.lower()) or is_unicast_ip(self.address)):

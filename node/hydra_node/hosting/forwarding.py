@@ -1,10 +1,12 @@
-"""The host's end of members' WebSockets; `system.routes.websocket` is the other.
+"""Accept the connections of members that reach a host through an HTTPS proxy, as WebSockets.
 
-A proxy forwards to the page's port, so the page's process accepts a WebSocket, and passes its stream on to the host's
-process. That must not happen at the host's own port. There, the stream would seem to come from this machine, whose
-callers have no rate limit and may name loopback addresses. So the host opens a second port on loopback, and treats all
-that arrives at it like a relay's circuit, which has no IP address. Each stream begins with the subnet of its caller,
-so that a flood of handshakes displaces only its own.
+The members' side is `system.routes.websocket`. The proxy forwards to the port of the web page, so the page's process
+accepts each WebSocket, and passes its bytes on to the host's process.
+
+It cannot use the host's normal port for that. There, the connection would seem to come from this machine, and local
+callers are trusted: they have no rate limit, and may name loopback addresses. So the host opens a second port on
+loopback, and treats each connection to it like a relayed one, whose IP address is unknown. The page first sends the
+caller's IP subnet, so that a flood of handshakes displaces only other handshakes from the same subnet.
 
 The page keeps a WebSocket only as long as the host keeps its stream. So the host's limits also bound the page's memory:
 a few unfinished handshakes for ten seconds each, and a number of connections for each member.

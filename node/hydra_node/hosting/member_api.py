@@ -29,30 +29,39 @@ from hydra_node.hosting.members import HostService, MemberBook
 
 Methods = dict[str, Callable[..., Any]]
 MAX_GAS = 5_000_000
-"""Several times what any call of a trainer, a sponsor or a contributor needs."""
+"""The most gas that one call or transaction of a member may use on a hosted chain.
+
+It is several times what any call of a trainer, a sponsor or a contributor needs.
+"""
 MAX_CALL_BYTES = 40 << 10
 MAX_PENDING = 64
 """The most transactions that one account may have waiting, so that it cannot fill the pool."""
 MAX_SIMULATIONS = 2
-"""The most calls and estimates that run at once for all members together.
+"""The most `eth_call` and `eth_estimateGas` requests that a hosted chain runs at once for all members together.
 
-They share the interpreter with the miner and with the validator's requests. A budget for each member does not protect
-those, since one person can join with many wallets.
+They compete for Python's GIL with the mining of blocks and with the validator's requests. A budget for each member is
+not enough to protect that work, since one person can join with many wallets.
 """
 GAS_PER_SECOND = 1_000_000
-"""About what py-evm executes."""
+"""About how much gas py-evm executes in a second. It converts a transaction's gas into time in a member's budget."""
 REQUEST_SECONDS = 0.001
-"""About what a request takes besides its method."""
+"""The processor time that a member's budget is charged for each JSON-RPC request, besides the time of its method."""
 BYTES_PER_SECOND = 10_000_000
-"""About the rate at which the worst request is decoded, and the worst response is encoded."""
+"""The rate at which the bytes of a member's requests and responses are charged to its budget of processor time.
+
+It is about the speed at which the costliest request is decoded, and the costliest response is encoded.
+"""
 STORED_BYTES = 10_000
-"""About what a transaction adds to the chain's database besides its own bytes."""
+"""The disk space that a member's budget is charged for each transaction, besides the transaction's own bytes.
+
+It is about what else a transaction adds to the chain's database.
+"""
 FORWARDED = (
     *("net_version", "eth_chainId", "eth_blockNumber", "eth_gasPrice", "eth_maxPriorityFeePerGas"),
     *("eth_getBalance", "eth_getCode", "eth_getTransactionCount", "eth_getBlockByHash", "eth_getBlockByNumber"),
     *("eth_getTransactionByHash", "eth_getTransactionReceipt"),
 )
-"""Methods whose parameters pass unchanged."""
+"""The read-only JSON-RPC methods for which a member's parameters are passed to the hosted chain unchanged."""
 _SIMPLE_TRANSACTION_TYPES = (None, 1, 2)  # type 4 would give an account code
 _SELECTOR_AND_FIRST_WORD = 36
 _MAX_PRECOMPILE = 0xFFFF

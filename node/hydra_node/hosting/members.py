@@ -19,9 +19,10 @@ from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.system.filesystem import read_shared, write_private
 
 MEMBER_CREDITS = 1_000_000
-"""The tokens with which each member starts.
+"""The free tokens that each member of a hosted network gets on joining.
 
-A volunteer stakes half, which is five times the most that a job can ask for. The rest pays for over 200 jobs.
+A member who volunteers to train stakes half of them, which is five times the largest stake that a job can require. The
+other half is enough to sponsor over 200 jobs.
 """
 OWNER_CREDITS = 10_000_000_000
 """The tokens with which the host's owner starts: enough for millions of jobs, or 50,000 of the largest campaigns."""

@@ -226,9 +226,13 @@ class HostedNetwork:
         return self.status()
 
     def stop(self) -> bool:
-        """Stop the network, its start after a reboot and the owner's background node. Return whether the network ran.
+        """Stop the network and the owner's background node, and no longer start the network after a reboot.
 
-        No deadline passes meanwhile. After `start`, the node follows the owner's jobs again.
+        The chain's clock stands still until the next `start`, so no job or campaign misses a deadline. After `start`,
+        the node follows the owner's jobs again.
+
+        Returns:
+            Whether the network was running.
         """
         if not self._folder.exists():
             return False

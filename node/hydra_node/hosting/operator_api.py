@@ -9,9 +9,9 @@ from hydra_node.roles.participant.computers import Computer
 STATE = "hydra_state"
 """The method that returns the running host's `HostState`."""
 INVITE = "hydra_invite"
-"""The method that adds an invitation, and returns its number.
+"""The host's JSON-RPC method that creates an invitation, and returns its number.
 
-It takes the arguments of `MemberBook.invite` but `secret`.
+It takes the number of computers to admit, the number of people to admit, and whether it is for the host's owner.
 """
 ALLOW = "hydra_allow"
 """The method that sets whether a member may open jobs. It takes the member's name or address, and a boolean."""

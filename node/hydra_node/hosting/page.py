@@ -25,7 +25,10 @@ from hydra_node.system import logs, processes
 from hydra_node.system.routes import mdns
 
 STAKE = 1_000_000
-"""The credits with which the page backs its jobs. That is enough for many at once, and a small part of what it has."""
+"""The tokens that a host's web page stakes as a trainer, in order to train jobs with people's browser tabs.
+
+That is enough for many jobs at once, and is a small part of the page's balance.
+"""
 
 
 def gateway_options(folder: HostFolder) -> GatewayOptions:

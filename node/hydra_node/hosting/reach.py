@@ -27,7 +27,10 @@ ISOLATION_ADVICE = (
     "if a phone or a member in this network cannot connect, this computer's firewall is in the way, or the Wi-Fi keeps "
     f"its devices apart (client isolation), as on a campus. Move everybody to a phone's hotspot, or {TUNNEL_GUIDE}"
 )
-"""Such callers never arrive, so a host cannot tell that anybody has tried. Its owner always gets this advice."""
+"""The advice to a host's owner for when a firewall or the Wi-Fi keeps local devices from connecting.
+
+The host cannot detect this problem, because the blocked connections never arrive. So the advice is shown in advance.
+"""
 
 
 class HostReachability(msgspec.Struct, frozen=True):

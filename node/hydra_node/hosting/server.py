@@ -49,7 +49,10 @@ from hydra_node.system.routes import mdns
 log = logging.getLogger(__name__)
 
 RELAY_SPEED = 100e6
-"""Bytes per second. Only members can use the relay, and it may be their only way to the validator."""
+"""The limit, in bytes per second, on the traffic that a host relays for members who cannot connect directly.
+
+It is generous, because only members can use the relay, and it may be their only way to the validator.
+"""
 VALIDATOR_SILENCE_SECONDS = 20.0
 """A validator that runs asks for the chain's news every few seconds. After this long without a request, it is down."""
 VALIDATOR_HUNG_SECONDS = 100.0
@@ -58,7 +61,10 @@ SURVEY_SECONDS = 120.0
 ADDRESS_CHECK_SECONDS = 2.0
 
 EXPIRY_SECONDS = 45.0
-"""How long a report holds. A laptop whose lid is shut cannot say that it has gone."""
+"""How long after its latest status report a member's computer is listed as away.
+
+Reports must expire, because a laptop whose lid is shut cannot announce that it has gone.
+"""
 NEVER_SEEN = "not volunteering, or off since the host started"
 
 

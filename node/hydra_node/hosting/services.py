@@ -1,6 +1,7 @@
-"""The processes that a host starts and restarts: its validator, its page for phones, and the organizer's page.
+"""The processes that a host starts and restarts: its validator, its page for phones, and the organizer's dashboard.
 
-The first two are ordinary members with keys of their own. The organizer's page acts as the host's owner.
+The validator and the page for phones are ordinary members of the network, with keys of their own. The dashboard acts as
+the host's owner.
 """
 
 import asyncio
@@ -33,7 +34,10 @@ from hydra_node.system.processes import python_command
 log = logging.getLogger(__name__)
 
 CREDITS = 50_000_000
-"""The tokens of each service. The validator stakes half, so that it can back any job and still post a bond."""
+"""The tokens with which a host's validator and its page for phones each start.
+
+The validator stakes half, which is enough for any job, and keeps the rest for the bonds that it may have to post.
+"""
 CHECK_SECONDS = 0.25
 FIRST_RETRY_SECONDS = 1.0
 MAX_RETRY_SECONDS = 60.0

@@ -21,9 +21,10 @@ from hydra_node.system.filesystem import private_directory
 
 OPERATOR = "operator"
 GAS_WEI = 10**6 * ETHER.unit
-"""The ether that each member gets for gas.
+"""The ether, in wei, that each member of a hosted network gets for gas.
 
-It is more than one can ever spend: the host limits each member's time instead.
+It is more than a member can ever spend. Instead of by the cost of gas, the host limits each member by the processor
+time of its requests.
 """
 TREASURY_WEI = 10**6 * GAS_WEI
 PARAMETERS = Parameters(
@@ -48,8 +49,8 @@ def account_of(folder: HostFolder) -> Address:
 def require_this_release(folder: HostFolder) -> None:
     """Raise HydraError if a different release of Hydra has created the hosted network in `folder`.
 
-    Contracts cannot be upgraded, so that network is left as it is. Unlike a public chain, it does not run without its
-    host, so only that release can still pay out its credits. They are worth nothing on any other network.
+    The network's contracts cannot be upgraded, so the folder is left unchanged. To go on with that network, or to let
+    its members claim their pay, the owner must run the release that created it.
     """
     if not folder.deployment_file.exists():
         return
@@ -68,7 +69,7 @@ def _how_to_begin_anew(folder: HostFolder) -> str:
 
 
 def wallet_of(folder: HostFolder) -> Wallet:
-    """Return the wallet from which the treasury's account on the network is derived."""
+    """Return the wallet of a hosted network's treasury, which deploys the contracts and hands out the tokens."""
     return Wallet.from_key(folder.secret("treasury"))
 
 

@@ -15,7 +15,7 @@ from hydra_node.datasets.readers.values import name_of
 from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
 
 SPONSOR = "sponsor"
-"""Stands for the contributor of the rows that come from a campaign's reference."""
+"""What an export shows in place of a contributor's pseudonym for the sponsor's own example rows."""
 _PSEUDONYM_BYTES = 6  # among 15,000 contributors, the chance that two share a pseudonym is below one in a million
 
 

@@ -33,7 +33,7 @@ class ReadOptions(Options):
     label: Annotated[str, COMMON] = ""
     """Column of labels."""
     label_kind: LabelKind | None = None
-    """What a label is: a class, or in a table also a number."""
+    """Whether labels are classes ("category"), or a table's values to regress ("number"). Default: inferred."""
     text: str = ""
     """Column of input texts, or A,B for a pair."""
     image: str = ""
@@ -49,7 +49,7 @@ class ReadOptions(Options):
     drop: tuple[str, ...] = ()
     """Columns to omit."""
     use: tuple[str, ...] = ()
-    """Columns of a table to learn from, although they look like bookkeeping or flags, or give the label away."""
+    """Columns of a table to learn from, although they look like IDs or review marks, or reveal the label."""
     skip_rows: tuple[str, ...] = ()
     """Leave out the rows that have this value, written as COLUMN=VALUE."""
     split: str = ""
@@ -65,13 +65,13 @@ class ReadOptions(Options):
     skip_unusable: bool = False
     """Leave out rows whose photo or recording is missing, damaged, silent or too long, even if they are many."""
     by_line: Annotated[bool, NO_FLAG] = False
-    """Read each line of a text file as a row, as for a campaign's sentences. Running text is read in passages."""
+    """Read each line of a text file as a row, as for sentences to record. Otherwise, a row is a passage."""
     keep_silent: Annotated[bool, NO_FLAG] = False
-    """Take silent recordings for usable. The rows of a stored dataset are known by their numbers, so all must stay."""
+    """Accept silent recordings. This is set when a stored dataset is read again, so that its row numbers stay."""
     keep_unused: Annotated[bool, NO_FLAG] = True
     """Also store the columns that training does not use."""
     keep_speakers: Annotated[bool, NO_FLAG] = False
-    """Store the column that names the speaker of each recording, unless it is dropped. A job's split needs it."""
+    """Store the column that names each recording's speaker, so that a job can hold out speakers for validation."""
     personal_data: Annotated[PersonalDataChoice, Flag(in_file=False)] = "stop"
     """What to do before publishing rows with card numbers, contact details, coordinates or device IDs."""
 

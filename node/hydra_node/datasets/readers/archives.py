@@ -27,7 +27,10 @@ CODECS: dict[str, Callable[[Path], Any]] = {
 }
 MAX_RATIO = 200
 FREE_BYTES = 64 * 1024 * 1024
-"""The bytes to which a source may expand in addition to MAX_RATIO times its own size."""
+"""The bytes to which any compressed input may expand, in addition to `MAX_RATIO` times its own size.
+
+An input that expands further is refused as a decompression bomb.
+"""
 _FILE_BYTES = 4096
 _ZIP_UTF8 = 0x800
 

@@ -122,9 +122,12 @@ def _varies_only_with(speakers: Sequence[str], column: Sequence[str]) -> bool:
 
 
 def find_flags(profiles: Profiles, roles: Roles, options: ReadOptions) -> InvalidDataError | None:
-    """Return an error for the first column that marks rows as unfit for training, such as `split` or `consent`.
+    """Look for a column that marks some rows as unfit for training, such as `split=test` or `consent=no`.
 
     Labels and texts are never taken for such flags, nor is a column that `--drop`, `--use` or `--skip-rows` names.
+
+    Returns:
+        An error that describes the first such column, for the caller to raise or show. None if there is no such column.
     """
     decided = {*options.drop, *options.use, *options.skipped_values()}
     for name, profile in profiles.items():

@@ -16,9 +16,16 @@ LABELS = (
     ("y",),
     ("ner_tags", "ner", "ner_labels"),
 )
-"""Conventional names of label columns, in tiers of decreasing priority. Tags are found in order to refuse them."""
+"""The conventional names of label columns, in tiers of decreasing priority.
+
+The last tier names columns with a tag for each word. Hydra cannot train on those, and recognizes them in order to say
+so.
+"""
 POSSIBLE_LABELS = (labels.SCORE_NAMES, ("tags", "pos_tags", "upos", "categories", "genres", "topics", "emotions"))
-"""Names of labels in a narrow table. Among many columns, they are more likely the metadata of a text corpus."""
+"""Column names, such as "tags", that indicate the label only if a table has few columns or `--label-kind` is given.
+
+In a table with many columns, such a column is more likely the metadata of a text corpus.
+"""
 _NARROW_TABLE = 3
 _TEXTS = ("text", "sentence", "tweet", "review", "content", "comment", "message", "utterance", "body", "document")
 _PAIRS = (
@@ -45,9 +52,9 @@ _OTHER_TASKS = {
 }
 _NAME_COLUMNS = "to train one of these on a table, name its columns with --text, --label, --prompt or --completion"
 WHOLE_COLUMNS = frozenset(chain(_PROMPTS, _SYSTEM_PROMPTS, _TOOLS, *_COMPLETIONS))
-"""Columns that a language model reads as one value. An object in one of them is not divided into further columns."""
+"""The names of the columns of prompts, tools and completions, whose nested objects are not flattened into columns."""
 FIND_FILES = "name a folder that holds the table and its files, each under the path or the name that the table gives"
-"""The remedy for cells whose files were not found."""
+"""The advice in the error for a table whose cells name photos or recordings that were not found."""
 
 Profiles = dict[str, ColumnProfile]
 Roles = dict[str, tuple[Kind, Role]]
@@ -152,7 +159,10 @@ def _reject_conflicts(options: ReadOptions) -> None:
 
 
 def reject_unused_options(options: ReadOptions, roles: Roles) -> None:
-    """Raise InvalidDataError if an option applies to no column."""
+    """Raise InvalidDataError if the user has given an option that has no effect on the columns in `roles`.
+
+    An example is `--scale` for data without numbers.
+    """
     label_kinds = [kind for kind, role in roles.values() if role == "label"]
     has_numbers = any(kind in ("number", "array") for kind, _ in roles.values())
     if options.scale is not None and not has_numbers:
@@ -186,9 +196,17 @@ def find_label(profiles: Profiles, options: ReadOptions) -> str:
 
 
 def source_name(profiles: Profiles, options: ReadOptions, column: Column, *, alone: bool) -> str:
-    """Return the name of the table's column that corresponds to `column` of another dataset, or "" if none does.
+    """Find the column of a user's table that corresponds to a column of another dataset, such as the training data.
 
-    If `column` is `alone` in its role, such as the only label, the table's column may have any name.
+    Args:
+        profiles: The statistics of each of the table's columns, by name.
+        options: The user's choices, such as `--label`, which take precedence.
+        column: The other dataset's column.
+        alone: Whether `column` is the only one with its role, such as the only input. It can then be matched by its
+            role, even if the names differ.
+
+    Returns:
+        The column's name in the table, or "" if none corresponds.
     """
     named = {"label": options.label, "input": options.text or options.image}
     if _of_kind(profiles, "audio") and (column.kind == "audio" or column.role == "completion"):

@@ -41,7 +41,8 @@ def refuse_several_columns(option: str, columns: Collection[str]) -> None:
 def infer_kind(name: str, profile: ColumnProfile, *, has_texts: bool) -> LabelKind:
     """Return "category" if the label column `name` holds classes, or "number" if it holds values for a regression.
 
-    `has_texts` says whether the model's input is text, beside which many different whole numbers count as scores.
+    `has_texts` says whether the model's input is text. If so, a label with many different whole numbers that do not
+    look like class indices is taken for a score, instead of being refused as ambiguous.
 
     Raises:
         InvalidDataError: The values allow more than one reading.

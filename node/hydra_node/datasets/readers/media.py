@@ -47,10 +47,11 @@ def has_suffixes(records: Iterable[Record]) -> bool:
 
 
 def find_bare_names(first_rows: Sequence[Record], files: Collection[Path]) -> set[str]:
-    """Return the columns of a table that name media `files` without their suffix, or as the end of a web address.
+    """Return the columns of a table whose cells refer to media `files` by something other than a local file name.
 
-    All of a column's cells in the table's `first_rows` must differ, since labels such as 0 and 1 could be the names of
-    files by chance.
+    Such a cell is a name without its suffix, like "cat1" for cat1.jpg, or a web address that ends in a file's name. A
+    column counts only if its cells in the table's `first_rows` all differ, since repeated labels such as 0 and 1 could
+    match the names of files by chance.
     """
     if not first_rows or not files or has_suffixes(first_rows):
         return set()

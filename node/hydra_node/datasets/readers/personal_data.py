@@ -42,7 +42,12 @@ class PersonalData(StrEnum):
 
 
 class PersonalDataMatch(NamedTuple):
-    """One occurrence of personal data. `ending` is enough to recognize the value, but not to use it."""
+    """One piece of personal data that was found in a text, such as a phone number.
+
+    Attributes:
+        kind: What was found.
+        ending: The end of the value, which is enough for the user to recognize it, but not for others to use it.
+    """
 
     kind: PersonalData
     ending: str

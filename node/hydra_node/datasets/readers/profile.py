@@ -31,11 +31,17 @@ Form = Literal[
     "list", "list of several", "array", "nested", "messages", "message fields",
     "image", "color", "pages", "audio", "unread file",
 ]  # fmt: skip
-"""What can be observed about a value. One value may have several forms."""
+"""A property of one raw cell of a user's file, such as being a number, a date or an image.
+
+A cell may have several. `ColumnProfile` counts them in order to infer the type of the cell's column.
+"""
 
 
 class Fault(NamedTuple):
-    """Why a photo or a recording cannot be used, and a remedy, which is empty if it can only be replaced."""
+    """The `reason` why a photo or a recording cannot be used, and a `remedy` to show to the user.
+
+    The remedy is "" if nothing helps but to replace the file.
+    """
 
     reason: str
     remedy: str

@@ -318,10 +318,14 @@ class Table:
         return groups
 
     def columns_like(self, wanted: Sequence[Column]) -> dict[str, Column]:
-        """Match this table's columns to the `wanted` ones of another dataset, and return those by their names in this
-        table.
+        """Match this table's columns to the `wanted` columns of another dataset, such as the training data.
 
-        Known categories keep their indices, and further ones follow. Raises InvalidDataError if a column is absent.
+        Returns:
+            A map for `rows`, from the name of each column in this table to the wanted column that it becomes. The
+            wanted categories keep their indices, and new categories from this table are appended.
+
+        Raises:
+            InvalidDataError: The table lacks a wanted column.
         """
         matched: dict[str, Column] = {}
         for column in wanted:

@@ -21,9 +21,15 @@ from hydra_node.datasets.readers.conversations import to_messages
 SINGLE_KINDS = ("category", "number", "text")
 """The kinds of columns whose cells hold one name or number."""
 NULLS = frozenset({"NaN", "nan", "NAN", "NULL", "Null", "null", "<NA>", "#N/A", "\\N"})
-"""The spellings that programs write for a missing value. Such a label is a class only if the source declares it."""
+"""The spellings that programs write for a missing value.
+
+A row with such a label counts as unlabeled, unless the file declares a class of that name.
+"""
 MISSING = NULLS | {"", "NA", "N/A", "n/a", "NaT", "None", "?"}
-"""Spellings of a missing number. Among names, "None" can be an answer and "NA" a country."""
+"""The spellings that mean a missing value in a column of numbers.
+
+`NULLS` has fewer, because in a column of categories "None" can be a real answer, and "NA" a country code.
+"""
 MAX_NAME = 200
 _FORMULA_SIGNS = ("=", "+", "-", "@")
 _NUMBER = re.compile(r"[-+]?((\d++\.?\d*|\.\d+|(\d+|\d{1,3}(\.\d{3})+),\d+)(e[-+]?\d+)?|inf|infinity)", re.A | re.I)

@@ -24,7 +24,7 @@ from hydra_node.system.processes import on_stop_request
 
 
 def main() -> int:
-    """Run until SIGTERM or SIGINT, and return the exit status."""
+    """Serve the embedded chain over JSON-RPC until SIGTERM or SIGINT. Return the exit status."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--block-time", type=int, required=True)

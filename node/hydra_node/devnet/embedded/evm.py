@@ -23,7 +23,10 @@ from hydra_node.devnet.embedded.store import ChainDatabase, DatabaseUnusableErro
 from hydra_node.system.logs import log_refusal
 
 BASE_FEE = 7
-"""In wei, in every block. If full blocks raised it, a member could price everybody out of a hosted chain for good."""
+"""The base fee per unit of gas, in wei, which is the same in every block of the embedded chain.
+
+If full blocks raised it, as on Ethereum, one member of a hosted network could make gas unaffordable for all others.
+"""
 COINBASE = Address(bytes(12) + b"embedded")
 _CHAIN_ID_KEY = b"hydra:chain-id"
 

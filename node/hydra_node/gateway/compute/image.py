@@ -21,7 +21,7 @@ MODULE_BYTES = 1 << 16
 MAX_THREADS = 4
 """The most threads that compute in one browser tab.
 
-Each instruction waits for the slowest, and few phones have more fast cores.
+After each instruction, all threads wait for the slowest one, and few phones have more than four fast cores.
 """
 
 _STACK_BYTES = 1 << 16  # the machine does not recurse, and keeps no array on the stack

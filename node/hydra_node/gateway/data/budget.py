@@ -29,7 +29,10 @@ from hydra_node.roles.contributor.admission import (
 )
 
 SHARE = 4
-"""An IP subnet may use 1/SHARE of the budget that the others leave. So n subnets still leave (1 - 1/SHARE)^n of it."""
+"""One IP subnet may use at most 1/`SHARE` of the part of a gateway's budget that the other subnets have not used.
+
+A flood of uploads from n subnets therefore still leaves (1 - 1/`SHARE`)^n of the budget for everybody else.
+"""
 MAX_CAMPAIGNS = 20
 FEE_DIVISOR = 3
 """The gateway's total fees for a campaign stay below the campaign's reward divided by this number.
@@ -39,7 +42,8 @@ A sponsor sets its campaign's fees, and could otherwise use them to drain the ga
 INVITATION_FILLS = 2
 """The gateway pays for at most this many times the items that a campaign's invitation allows, including withdrawn ones.
 
-A withdrawal frees the invitation but not the campaign's room, so one visitor could otherwise use up that of all others.
+Withdrawn items no longer count against the invitation, but still count against the campaign's capacity. Without this
+limit, one visitor could fill the campaign by submitting and withdrawing again and again.
 """
 SUBMISSION_GAS = 950_000
 """The gas that the budget allows for one submission: approval, commitment, reveal, claim and return of the bond."""
@@ -65,7 +69,8 @@ class BudgetCharge(NamedTuple):
 
     Attributes:
         subnet: The IP subnet from which the submission came.
-        cost: Its fee and gas count for a day, its bond until that is returned, and its bytes until they are deleted.
+        cost: The tokens, gas and disk space that it is charged now. Its fee and gas are charged for one day, its bond
+            until that is returned, and its bytes until they are deleted.
         reserved_gas: The wei of ether that the wallet must still hold in order to complete the submission.
     """
 

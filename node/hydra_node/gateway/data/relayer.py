@@ -2,11 +2,12 @@
 
 A submission takes several transactions: a commitment to its hash, the reveal of its CID, and the claim of its pay. Its
 record is on disk before the contributor gets an answer, and never changes. Each next step follows from the chain's
-events and is idempotent, so a crash loses nothing. The node's duties settle the bonds, as for any payer.
+events and is idempotent, so a crash loses nothing. The node's own background tasks get the bonds back.
 
-A long campaign leaves thousands of records that only wait for its end. Each tick therefore reads the chain's events for
-the *active* records alone: those on their way to the reveal, and a few others in turn. The turns notice whatever is
-rare or not urgent, such as a reorg, a revocation from elsewhere, or a charge that has lapsed.
+A long campaign leaves thousands of records that only wait for its end. Each poll of the chain therefore examines only
+the *active* records: those that are not revealed yet, and a few of the others in rotation. The rotation eventually
+notices what is rare or not urgent, such as a reorganization of the chain, a withdrawal that did not pass through this
+gateway, or a cost that no longer counts against the budget.
 """
 
 import asyncio
@@ -136,9 +137,10 @@ class RelayedSubmission(CommitmentOpening):
 
     @property
     def lot(self) -> Lot:
-        """The submission as the contract's `commitFor` takes it.
+        """The submission's hash, item count and invitation, as the `Lot` struct that the contract's `commitFor` takes.
 
-        It demands that the campaign's budget cover all of its items.
+        Its `min_guaranteed` is the whole item count, so the commitment fails unless the campaign can pay for every
+        item.
         """
         return Lot(
             self.commitment, self.item_count, self.invitation, self.item_count, self.min_unchecked, self.redemption

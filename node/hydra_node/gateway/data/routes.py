@@ -51,9 +51,11 @@ class UploadQuery(msgspec.Struct):
 
 
 class AdmissionQuery(msgspec.Struct):
-    """The URL parameters with which an anonymous visitor says who is asking about a campaign.
+    """The URL parameters that name the anonymous visitor who asks about a campaign. They are not authenticated.
 
-    They are not authenticated.
+    Attributes:
+        account: The visitor's address.
+        link_key: The public address of the key in the visitor's invitation link, or "" without such a link.
     """
 
     account: str

@@ -62,9 +62,9 @@ def page_url(db: sqlite3.Connection) -> str:
 
 
 def create(db: sqlite3.Connection) -> Invitation:
-    """Create an invitation for one device to compute, and return it with its secret link.
+    """Create an invitation for one device to compute for the gateway, and return it with its secret link.
 
-    Only a hash of that is stored.
+    The database stores only a hash of the secret, so the link cannot be shown again.
 
     Raises:
         HydraError: The gateway has never run, so its URL is unknown.

@@ -307,9 +307,10 @@ class BrowserLedger:
             return [UncheckedResult(*row) for row in rows]
 
     def mark_convicted(self, job_id: int) -> None:
-        """Record that validators have found a false step of the gateway's in a job.
+        """Record that validators have proved one of the gateway's training steps in this job to be false.
 
-        All of its browsers become `suspects`.
+        Until the culprit is found, all browsers that have worked in the job are `suspects`, whose results are all
+        recomputed.
         """
         with self._changing(job_id) as payroll:
             payroll.is_convicted = True

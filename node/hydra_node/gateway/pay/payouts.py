@@ -67,9 +67,10 @@ class Payouts:
         await race(self._follow_chain(), self._keep_paying())
 
     async def until_liar_is_traced(self) -> None:
-        """Wait until a conviction of the gateway has been traced to a browser, and so not to this machine.
+        """Wait until a false training step, for which validators convicted the gateway, is traced to a browser.
 
-        The gateway's trainer waits for this before it stakes again. Each conviction releases only one call.
+        That shows that the gateway's own machine is not faulty, so its trainer waits for this before it stakes again.
+        Each traced conviction lets only one call return.
         """
         while not self._traced_jobs:
             self._followed.clear()

@@ -30,10 +30,10 @@ from hydra_node.runner.replay import sampler_after
 from hydra_node.runner.sandbox import JobSandbox
 
 EXTRA_SECONDS = 86_400.0
-"""The CPU seconds that recomputing a false step may take, beyond a trainer's usual limit for a micro-batch.
+"""The additional CPU seconds that the sandbox allows when the gateway recomputes a false step to find the culprit.
 
-Without them, a false result for a sample that is slower than estimated could not be traced. They are safe to grant,
-because only a conviction is traced, so validators have already finished the same computation.
+Under a trainer's usual time limit, a sample that is slower than estimated would abort the search. The extra time is
+safe to grant, because validators have already finished the same computation in order to convict the gateway.
 """
 
 

@@ -24,9 +24,9 @@ from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.web.server import read_json
 
 GUARDED = ("/data/", "/listening", "/compute/", "/people/")
-"""The prefixes of the routes that need a person's secret.
+"""The URL prefixes on a host's page whose requests must carry the secret of a person's link.
 
-The others serve only Hydra's code, or check a secret themselves.
+All other routes serve only Hydra's own code, or check a secret themselves.
 """
 INVALID_LINK = "This link does not work. Ask the organizer for your current one."
 REMOVED = "The organizer has removed you. You can still withdraw what you gave."
@@ -119,12 +119,11 @@ class AccessApi:
         ]
 
     def identify(self, request: web.Request) -> str:
-        """Authenticate a request, attach its person to it, and return a name for rate limits.
+        """Authenticate a request by the secret of a person's link, and attach that person to it for `person_of`.
 
-        Return "" if it is anonymous.
-
-        The name changes with the person's link, so that a thief's stalled requests do not count against a replacement
-        link.
+        Returns:
+            The key under which the server limits this person's requests, or "" if the request has no valid secret. The
+            key changes when the link is replaced, so that requests with a stolen link do not count against the new one.
         """
         secret = request.headers.get(hdrs.AUTHORIZATION, "").removeprefix("Bearer ")
         if not secret and _route_of(request) == _SOCKET:

@@ -26,12 +26,12 @@ from hydra_node.protocol.campaigns.budget_queue import intake_of, invited_items,
 from hydra_node.roles.contributor.admission import commit_authorization, redemption_message, revoke_authorization
 
 LEAST_SHARE = 0.1
-"""The fraction of a campaign that one person may always fill, however many people have joined.
+"""The fraction of a campaign's items that one person may always give, however many people have joined.
 
-Ten can then complete it.
+Ten active people can therefore complete a campaign, even if the others give nothing.
 """
 EQUAL_SHARES = 2
-"""In a small group, one person may give this many times what each would give if all shared a campaign equally."""
+"""One person may give this many times the campaign's size divided by the number of people; see `largest_share`."""
 
 
 def largest_share(wanted: int, people: int) -> int:

@@ -12,7 +12,7 @@ from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.threads import to_decoding_thread, to_store_thread
 
 READ_AHEAD = 16
-"""Number of blocks requested at a time."""
+"""How many of a file's missing IPFS blocks are requested from peers at a time."""
 _LEAVES_PER_BATCH = 4096
 _BLOCK_COST = 8192
 """The bytes of content that justify a block: requesting and storing even an empty one takes milliseconds."""
