@@ -328,7 +328,9 @@ class Reduction:
     def record_report(self, sender: str, report: Report, now: float) -> None:
         """On the leader, store a member's latest report of the gradient slices that it has received.
 
-        A new report cannot take back the receipt of a contribution that the leader has already `confirmed`.
+        The report replaces the member's earlier one, except for the gradients in `confirmed`, which the leader has
+        already put into a draft of the step's record. A member thus cannot exclude a gradient by denying its arrival
+        later.
         """
         if sender in self.reports:
             kept = [each for each in self.reports[sender].received if each.peer in self.confirmed]
@@ -419,7 +421,8 @@ class Deadlines:
     def note_parts(self, held: Collection[str], missing: Collection[str], now: float) -> None:
         """Note from which peers the summed slices of the result have arrived (`held`), and from which they have not.
 
-        The time of the faster half counts from the proposal at the earliest, since a member may need that to sum.
+        This also records when half of the slices had arrived, from which the deadline for the others follows. That time
+        is never set earlier than the leader's proposal, because a member may need the proposal before it can sum.
         """
         self._part_at = {owner: self._part_at.get(owner, now) for owner in held}
         times = sorted(self._part_at.values())
@@ -446,9 +449,11 @@ class Deadlines:
 
     @property
     def transfer_seconds(self) -> float:
-        """The expected seconds to send the summed slices to all members, by the leader's plan or this member's link.
+        """The seconds that sending the summed slices of the result to all members is expected to take.
 
-        It is capped, because message loss and false reports inflate the measurements, and repairs wait for it.
+        It is the leader's estimate or this member's own time to upload one vector, whichever is longer. Lost messages
+        and false reports inflate both, which would delay the requests for lost slices. The value is therefore capped at
+        half of `failure_timeout` or `grace`, whichever is longer.
         """
         limit = max(self._options.failure_timeout, self._options.grace) / 2
         return min(limit, max(self._plan.gather_seconds, self._context.pace))
@@ -477,8 +482,10 @@ class Deadlines:
     def parts_deadline(self) -> float:
         """The time at which the leader abandons the attempt if a summed slice of the result is still missing.
 
-        If the links are measured, the slower half of the owners is held to their speeds. A retry moves shards but
-        excludes no contribution, so `CollectiveOptions.grace` protects only the later attempts, and with them liveness.
+        In a step's first attempt, if the members' upload speeds are known, the deadline follows shortly after half of
+        the slices have arrived. It can be that strict because a retry only lets other members do the summing, and
+        excludes nobody's gradient. In all other cases, the leader waits at least `CollectiveOptions.grace` seconds from
+        its proposal, so that a slow swarm still finishes the step.
         """
         options = self._options
         half = self._parts_half_at

@@ -208,9 +208,12 @@ class PeriodDetector(WorkerIndexed):
         self._scores = np.zeros((_LAGS, *shape))
 
     def observe(self, measured: FloatArray, smoothed: FloatArray) -> None:
-        """Score how well each candidate period predicted a worker's `measured` log seconds per sample.
+        """Score how well each candidate period predicted the workers' latest speeds, and update `prediction`.
 
-        The periods compete with the `smoothed` estimate from before that measurement.
+        Args:
+            measured: The logarithm of each worker's seconds per sample in the latest step, or NaN if unknown.
+            smoothed: The moving average of that quantity before this step. A period gains score if it predicted
+                `measured` better than this average did.
         """
         # Errors are capped, or any two pauses would establish a period.
         smoothed_error = np.minimum((measured - smoothed) ** 2, 1.0)
@@ -228,8 +231,9 @@ class PeriodDetector(WorkerIndexed):
 class FixedCost(WorkerIndexed):
     """Estimates what part of the workers' compute time does not shrink with the batch size.
 
-    Such a fixed cost makes a small batch look slow per sample, so that a small share would justify itself. Each
-    candidate value is scored on how steady the workers' speeds appear if time is proportional to candidate + samples.
+    Such a fixed cost makes a worker with a small batch look slow per sample, so that it would keep getting small
+    batches. The class tries several candidate values, assuming that time is proportional to the candidate plus the
+    batch size. The best candidate is the one under which the workers' speeds change least when their batch sizes do.
     """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
@@ -237,14 +241,16 @@ class FixedCost(WorkerIndexed):
         self._loss = np.zeros((len(_FIXED_COSTS), *shape))
 
     def observe(self, fractions: FloatArray, log_costs: FloatArray, change: FloatArray, luck: FloatArray) -> None:
-        """Score each candidate for the fixed compute time on the workers' two latest measurements.
+        """Score each candidate value of the fixed compute time by how well it explains each worker's last two timings.
 
         Args:
-            fractions: The fractions of the global batch that were measured, newest first, of shape `(2, ..., workers)`.
-            log_costs: The logarithms of the seconds per sample that they took, of the same shape.
-            change: The error below which a difference counts as noise.
-            luck: How far the older measurement was above its forecast, which may or may not last. A batch shrinks after
-                bad luck, and must not get the credit for the recovery.
+            fractions: The fraction of the global batch that each worker computed in those two steps, newest first, of
+                shape `(2, ..., workers)`.
+            log_costs: The logarithm of its seconds per sample in those steps, of the same shape.
+            change: The difference between two log costs below which it counts as noise.
+            luck: By how much the older log cost exceeded its forecast. A return to the forecast is not counted as
+                evidence: a worker gets a smaller batch after a step that was slow by chance, and would have recovered
+                with any batch size.
         """
         levels = log_costs + np.log(fractions / np.add.outer(_FIXED_COSTS, fractions))
         error = levels[:, 0] - levels[:, 1]
@@ -255,9 +261,10 @@ class FixedCost(WorkerIndexed):
         self._loss = _EVIDENCE_DECAY * self._loss + resized * np.fmax(loss, 0.0)
 
     def part(self, fraction: FloatArray) -> tuple[FloatArray, FloatArray]:
-        """Return what fraction of a worker's compute time is fixed, and the standard error of that estimate.
+        """Return what fraction of a worker's compute time does not depend on its batch size, and the standard error.
 
-        `fraction` is the worker's part of the global batch, of shape `(..., 1)`.
+        The estimate is for a worker that computes this `fraction` of the global batch. The argument and both results
+        have the shape `(..., 1)`.
         """
         loss = self._loss.sum(axis=-1, keepdims=True)
         likelihood = np.exp(loss.min(axis=0) - loss)
@@ -304,9 +311,11 @@ class MemoryLimit(WorkerIndexed):
         return thrashes
 
     def samples(self) -> FloatArray:
-        """Return the largest batch to give each worker in view of its memory; infinite if no limit is known.
+        """Return the largest batch that each worker should get so as not to exceed its memory; infinite if none is
+        known.
 
-        The batches approach a limit from below, because overshooting costs more.
+        The result lies a little above the largest batch that has fit, and below the smallest that has not. It rises in
+        small steps, because a batch that is too large costs more time than one that is too small.
         """
         untried = self._too_large - self._fitted
         worth_trying = untried > _LIMIT_PRECISION * self._fitted + 1

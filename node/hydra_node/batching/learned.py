@@ -47,17 +47,18 @@ class PolicyAction(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """What the learned batch policy knows about the workers before a step: the network's input and their costs.
+    """What the learned batch policy knows about the workers before a step: its neural network's input, and their costs.
 
     Attributes:
         bounds: The allowed local batch sizes.
         log_cost: The forecast of the logarithm of each worker's seconds per sample.
         overhead: Each worker's expected seconds that do not depend on its batch size.
         compute: The seconds that the swarm needs for the batch without overheads, with the shape (..., 1).
-        erratic: Mask of the workers whose overhead has varied by more than the time that their samples save.
+        erratic: Mask of the workers whose overhead has varied by more seconds than their help shortens a step.
         features: The network's input, with the shape (..., workers, features).
-        cost_options: Changes to the log cost that the network can mix, with the shape (..., workers, options).
-        margin_options: Changes to the safety margin that the network can mix, with the same axes as `cost_options`.
+        cost_options: Candidate corrections to each worker's `log_cost`, of which the network outputs a weighted sum,
+            with the shape (..., workers, options).
+        margin_options: Likewise, candidates for the extra time that is added to each worker's `overhead` to be safe.
     """
 
     bounds: BatchBounds
@@ -74,9 +75,9 @@ class Observation:
         return self.features, self.cost_options, self.margin_options, self.bounds.present.astype(np.float64)
 
     def sizes(self, actions: FloatArray) -> IntArray:
-        """Return each worker's batch size: water-filling on the estimated costs, adjusted by the network's `actions`.
+        """Return the batch sizes with which all workers finish together, given their costs as corrected by `actions`.
 
-        `actions` has the shape `(len(PolicyAction), ..., workers)`.
+        `actions` is the output of the policy's neural network, of shape `(len(PolicyAction), ..., workers)`.
         """
         bounds = self.bounds
         most = np.where(self.erratic & (actions[PolicyAction.REST] > 0), bounds.least, bounds.most)

@@ -26,10 +26,12 @@ _UNEXPLAINED = 0.25  # of the step time
 class TelemetryCheck(WorkerIndexed):
     """Detects workers that understate their compute time, by checking that their timings add up to the step's duration.
 
-    The reference is the first worker, which is the leader and trusts its own clock.
+    The duration is taken from the timings of the first worker, which is the leader, or from the median of all workers
+    if that is shorter.
 
     Attributes:
-        factor: Each worker's inferred compute time divided by its reported one, in the previous step.
+        factor: By what factor each worker's true compute time appears to exceed its reported one. It is 1 for a worker
+            whose timings add up.
     """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
@@ -39,10 +41,15 @@ class TelemetryCheck(WorkerIndexed):
         self._compute = np.full(shape, np.nan)
 
     def check(self, compute: FloatArray, overhead: FloatArray, wait: FloatArray) -> BoolArray:
-        """Check one step's reported seconds, and return a mask of the workers that are newly caught misreporting.
+        """Check the workers' reported timings, and return a mask of those that are newly caught understating them.
 
-        A worker's compute, overhead and wait must add up to the step's duration. `wait` refers to the previous step,
-        and includes the upload. An idle worker's `compute` is zero.
+        A worker's compute, overhead and wait must add up to the step's duration. The wait is reported one step late, so
+        each call checks the previous step.
+
+        Args:
+            compute: The seconds that each worker computed in the latest step, or zero if it had no samples.
+            overhead: Its seconds in the latest step that do not depend on the batch size.
+            wait: The seconds that it spent uploading and waiting for the others in the previous step.
         """
         reported = self._reported + wait
         # Neither a majority that inflates its waits nor a pause of the leader alone may incriminate a worker.

@@ -23,13 +23,14 @@ MAX_IDLE_STEPS = 16
 
 
 class IdleTurns(WorkerIndexed):
-    """Makes sure that every worker gets a sample now and then: a newcomer at once, an idle one every 2, 4, 8, 16 steps.
+    """Makes sure that a worker to which the batch policy assigns no samples still gets one now and then.
 
-    An idle worker earns nothing and reports no speed, so a wrong estimate of it would never be corrected. Everyone
-    waits for a worker that really is slow, so its turns become exponentially rarer.
+    An idle worker earns nothing and reports no speed, so a wrong estimate of its speed would never be corrected. A new
+    worker gets a sample at once. Everyone waits for a worker that really is slow, so the interval between its samples
+    then doubles, up to `MAX_IDLE_STEPS`.
 
     Attributes:
-        idle_steps: The steps since each worker last had samples. A newcomer has missed one.
+        idle_steps: The number of steps since each worker last had samples. It starts at 1 for a new worker.
     """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
@@ -63,7 +64,10 @@ _PROOF_STEPS = 8
 
 
 class ProvenSpeed(WorkerIndexed):
-    """Tracks each worker's speed by the leader's own clock, to limit the share that false timing reports can win."""
+    """Tracks each worker's speed as the leader has measured it, to limit the samples that a worker can gain by lying.
+
+    Workers are paid per sample, so they have a reason to report timings that make them look faster than they are.
+    """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
@@ -80,11 +84,14 @@ class ProvenSpeed(WorkerIndexed):
         self._seconds.append(np.where(samples > 0, seconds, np.nan))
 
     def justified(self, sizes: IntArray, has_room: BoolArray) -> FloatArray:
-        """Return the most samples that each worker's measured speed justifies, compared with those who could take them.
+        """Return the most samples that each worker may get, given its speed as the leader has measured it.
+
+        A worker's samples are pooled with those of the other workers that could take more. Its limit is the part of
+        that pool that is proportional to its best recent speed, with some tolerance.
 
         Args:
             sizes: The local batch sizes that the policy has chosen.
-            has_room: Mask of the workers that could take more.
+            has_room: Mask of the workers that could take more samples.
         """
         # Uploads do not count, because the leader cannot time them: a false report would prove a false speed.
         speeds = np.nan_to_num(self._samples.values[:_PROOF_STEPS] / self._seconds.values[:_PROOF_STEPS])

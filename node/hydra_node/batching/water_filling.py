@@ -33,7 +33,7 @@ class GlobalBatch:
         return micro_batches * self.micro_batch
 
     def affordable(self, budget: FloatArray) -> FloatArray:
-        """Return the largest batch of whole micro-batches for a worker that has the time for `budget` samples."""
+        """Round `budget`, the number of samples that each worker has time for, down to a multiple of `micro_batch`."""
         micro_batches: FloatArray = np.floor(budget / self.micro_batch)
         return micro_batches * self.micro_batch
 

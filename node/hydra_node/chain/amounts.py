@@ -19,7 +19,11 @@ _SHOWN_DECIMALS = 2
 _SIGNIFICANT_DIGITS = 4
 
 SYMBOL = re.compile(r"[A-Za-z]{2}[A-Za-z0-9._+-]{0,14}")
-"""Symbols that are safe in a terminal, a shell and a page, and cannot pass for part of a number, as "e6" or "k" can."""
+"""The pattern of the token symbols, such as "USDC", that Hydra is willing to show and parse.
+
+They are safe in a terminal, a shell and a web page. They begin with two letters, so that a symbol such as "e6" or "k"
+cannot be mistaken for part of the number before it.
+"""
 _AMOUNT = re.compile(rf"([0-9]{{1,78}})(?:\.([0-9]{{1,78}}))?\s*({SYMBOL.pattern})?", re.ASCII)
 
 

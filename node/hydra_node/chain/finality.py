@@ -1,7 +1,11 @@
 """What Hydra knows about a chain from its ID: whether it is local, and when one of its blocks is final."""
 
 HOSTED_CHAIN = 0x68796472
-"""The chain ID of every hosted network: "hydr" in ASCII. Accounts differ between hosts, so nothing can be replayed."""
+"""The chain ID of every hosted network, which is "hydr" in ASCII.
+
+Sharing the ID is safe: a wallet uses another account with each host, so a transaction that was signed for one network
+cannot be replayed on another.
+"""
 # Development chains and hosted ones have a single block producer.
 LOCAL_CHAINS = frozenset({1337, 31337, HOSTED_CHAIN})
 # Maximum expected reorg depth of known public chains.

@@ -49,7 +49,10 @@ from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
 MAX_DISPUTES = 4
 """The most whole gradients that the leader fetches in one attempt, to check claims that they did not arrive."""
 MAX_UNPROVEN_RETRIES = 2
-"""How often a step is retried without members that are only suspected of omitting gradients from their reports."""
+"""The most times that the leader retries a step on a mere suspicion that members left gradients out of their reports.
+
+The suspects sum no slice in the retry. They may be honest, so the number of such retries is limited.
+"""
 
 
 class ProposalDelay(NamedTuple):
@@ -65,12 +68,14 @@ class ProposalDelay(NamedTuple):
 class Disputes:
     """The leader's checks of gradients that other members claim not to have received, during one attempt at a step.
 
-    Trainers are paid for the gradients that count, so a member that sums a slice could harm a rival by denying that its
-    slice arrived. The leader therefore fetches such a gradient and relays the slice itself. All checks run at once, and
-    each of their two transfers may take `CollectiveOptions.grace`.
+    Trainers are paid for the gradients that count, so a member that sums a slice could harm a rival by denying that the
+    rival's slice arrived. The leader therefore fetches such a gradient from its author, and relays the slice itself.
+    All checks run at once, and the fetch and the relay may each take `CollectiveOptions.grace` seconds.
 
     Attributes:
-        suspects: Members that may have used up the checks with omissions that they then withdrew, to hide others.
+        suspects: The members to which the leader had to relay the most slices. It is empty unless more gradients were
+            omitted than the leader could check. These members may have caused needless checks, so that none was left
+            for their victim.
     """
 
     def __init__(self, slot: Slot, current: Reduction) -> None:
@@ -117,7 +122,10 @@ class Disputes:
         return min((each for each in delays if each is not None and (each.owners or now < each.until)), default=None)
 
     def repeat_requests(self) -> None:
-        """Ask again for the disputed gradients that have not arrived. A contributor sends no slice twice for that."""
+        """Ask again for each gradient that the leader has requested from its author for a check, and has not received.
+
+        A repeated request does not make the author send any slice twice.
+        """
         for peer in sorted(self._requested_at.keys() - self._copies.keys()):
             self._request(peer)
 
@@ -177,7 +185,11 @@ def _agree(reported: ShardReceipt, expected: ShardReceipt) -> bool:
 T = TypeVar("T")
 
 MAX_ATTEMPT_JUMP = MAX_ATTEMPT_GAP // 16
-"""The largest increase of the Paxos ballot number at once. A member that missed some ballots still accepts the next."""
+"""The most by which a proposer raises its Paxos ballot number at once.
+
+It is a small part of the largest jump that members accept, `MAX_ATTEMPT_GAP`, so that a member that has missed several
+ballots still accepts the next one.
+"""
 
 
 @dataclass(slots=True)
@@ -253,9 +265,12 @@ class Proposer:
             self.context.send((peer,), Accept(**self.slot.fence(proposal.attempt), record=proposal.record))
 
     def on_status(self, peer: str, status: Status) -> None:
-        """React to a member's heartbeat: have it repeat a lost report, and outbid a higher ballot that it has promised.
+        """React to the heartbeat `status` of the member `peer`.
 
-        Each peer can force a higher ballot only once: it may be lying, and a quorum without it need not wait.
+        If the heartbeat shows that the member's report of received gradient slices was lost, the plan is sent again, so
+        that the member repeats the report. If the member has promised a higher Paxos ballot than this proposer knows
+        of, the proposer's next ballot exceeds that one. Each member can raise the ballot in this way only once, because
+        it may be lying, and the others can form a majority without it.
         """
         attempt = status.promised
         current = self.slot.reduction
@@ -282,7 +297,8 @@ class Proposer:
     def drive(self, now: float) -> None:
         """Do whatever the leader can do now: begin a Paxos ballot, plan or propose a record, or retry after a timeout.
 
-        It does nothing unless this member is the first usable one in the view, and a majority is alive.
+        Nothing happens unless a majority of the swarm is alive, and this member acts as the leader. It does so while
+        all members before it in the ordered list of members are down, leaving or faulty.
         """
         self.wake_at = math.inf
         if not self._is_leader() or self._count_alive() < self.view.majority:

@@ -43,7 +43,10 @@ MAX_BALLOTS = 64  # votes kept per sender
 
 MAX_MESSAGES = 32
 MAX_VECTORS = 2
-"""The most vectors that `EarlyMessages` keeps per sender. Further ones are dropped, and resent when they are due."""
+"""The most messages with vector data that are buffered per sender if they arrive before their step or attempt.
+
+`EarlyMessages` drops further ones, which their sender sends again later.
+"""
 
 
 class EarlyMessages:
@@ -512,10 +515,15 @@ class Slot:
             self._distrust(self.view.proposer(attempt), "it starts from another state")
 
     def outvoted_by(self) -> tuple[str, ...]:
-        """Return the members that voted for a step from another training state, if they are at least half of the swarm.
+        """Return the members whose training state this member must download, because half of the swarm has voted with
+        it.
 
-        They need this member's vote, so it must download their state. Fewer could be lying, and more commit without it.
-        Members that do not trust each other never yield, so for them the result is empty.
+        These members have voted for a proposed step that starts from another training state than this member's. Half of
+        the swarm cannot commit the step without this member's vote, so this member gives up its own state.
+
+        Returns:
+            The voters' peer IDs. The tuple is empty if they are fewer than half of the swarm, since a minority could be
+            wrong. It is always empty among members that do not trust each other.
         """
         if self.proposal is None or not self.context.policy.trusts_state_of_peers:
             return ()

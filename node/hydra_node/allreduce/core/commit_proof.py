@@ -74,7 +74,7 @@ def ballot(swarm: bytes, view: int, height: int, attempt: int, digest: bytes) ->
 def founding_ballot(record: ViewRecord) -> bytes:
     """Return the bytes to sign for a record that founds a swarm, or restarts it after it has lost its majority.
 
-    Such a record is signed in the attempt that it names itself.
+    They are the bytes of an ordinary vote (see `ballot`), with `record.attempt` as the Paxos ballot number.
     """
     return ballot(record.swarm, record.view, record.height, record.attempt, record_digest(record))
 

@@ -138,12 +138,19 @@ class ContributionTimer:
         self._announced: dict[str, tuple[bytes, float]] = {}  # the digest and the seconds, by peer
 
     def note(self, peer: str, digest: bytes, now: float) -> None:
-        """Note that `peer` has finished the gradient with `digest`. Announcing the same one again costs it no time."""
+        """Record the time at which `peer` announced that it has computed the gradient with `digest`.
+
+        If the peer announces the same digest again, the time of the first announcement is kept.
+        """
         if peer not in self._announced or self._announced[peer][0] != digest:
             self._announced[peer] = digest, now - self._started
 
     def seconds(self, record: StepRecord) -> dict[str, float]:
-        """Return each member's compute time by peer ID, if `record` contains the gradient that the member announced."""
+        """Return the seconds from the step's plan until each member announced its finished gradient, by peer ID.
+
+        A member is left out unless the step's `record` contains the very gradient that it announced. The result is
+        empty if `record` belongs to another step.
+        """
         if record.step != self._step:
             return {}
         digests = dict(zip(record.contributors, record.contribution_digests, strict=True))

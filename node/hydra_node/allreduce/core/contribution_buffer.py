@@ -16,7 +16,10 @@ from hydra_node.allreduce.tensor.codec import EMPTY_SLICE, VectorSlice
 from hydra_node.allreduce.tensor.vectors import Vector
 
 MAX_PER_SENDER = 2
-"""The most gradients that are kept per sender and step. A second one covers other samples, or follows a restart."""
+"""The most gradients that are buffered per sender and step. A further one replaces the oldest.
+
+An honest member sends a second gradient in a step if it was assigned other samples, or if it has restarted.
+"""
 
 
 @dataclass(slots=True)

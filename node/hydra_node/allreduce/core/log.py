@@ -27,7 +27,11 @@ MAX_RETAINED = 1024
 CATCH_UP_BYTES = 512 * 1024 * 1024
 """The bytes of step results that a peer keeps while another catches up from it, even if `history_bytes` is less."""
 CATCH_UP_RESULTS = 6
-"""The step results that are kept for a peer that catches up, however large. A snapshot takes as long as three."""
+"""The number of averaged gradients that the log can keep for a peer that is catching up, however large they are.
+
+They must cover the steps that pass while the peer downloads a snapshot of the training state, which takes as long as
+downloading about three gradients.
+"""
 TAKEN_OVER = "taken over"
 """The reason that the log gives for removing the other members when one restarts a swarm that has lost its majority."""
 
@@ -113,7 +117,10 @@ class Log:
 
     @property
     def workers(self) -> set[str]:
-        """The peers to which the next step may assign samples: all members since the last committed step."""
+        """The IDs of the peers to which the next step may assign samples.
+
+        These are the current members, and the peers that were members at any time since the last committed step.
+        """
         workers = set(self.view.members)
         for before, entry in itertools.pairwise(self.view_entries):
             if isinstance(before.record, ViewRecord) and entry.record.step == self.step:

@@ -42,7 +42,10 @@ class TrustedPeers:
         return len(present) >= min_members
 
     def choose_founders(self, present: Set[str], min_members: int, turn: int) -> tuple[str, ...]:
-        """Return the peers that found the swarm, beginning with the one that proposes it: those with the lowest IDs."""
+        """Return the peers that found the swarm: the `min_members` of those `present` that have the lowest IDs.
+
+        The first one proposes the founding. `turn` is ignored.
+        """
         # Peers that see each other choose the same proposer without a word. The rest join afterwards.
         return tuple(sorted(present)[: max(1, min_members)])
 
@@ -58,9 +61,9 @@ class TrustedPeers:
         )
 
     def may_vote_for_step(self, *, is_synced: bool, is_finished: bool) -> bool:
-        """Return whether a member may vote for a step.
+        """Return whether a member may vote for a training step, which among trusted peers is always True.
 
-        A trusted peer always may, even before it has applied the last.
+        A member may vote even while it is still applying the previous step to its model.
         """
         # A member that is still applying the last step delays nobody. It compares its state with the log afterwards.
         return True

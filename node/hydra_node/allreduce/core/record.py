@@ -22,14 +22,22 @@ ShortBytes = Annotated[bytes, msgspec.Meta(max_length=64)]
 
 GENESIS_VIEW = 0
 EPOCH_VIEWS = 2**32
-"""The membership lists (views) per epoch. Epoch e numbers its views from e times this, so later epochs sort higher."""
-TAKEOVER_ATTEMPT = -1
-"""The ballot number of a record with which one member restarts a swarm that has lost its majority.
+"""How many numbers for membership lists (views) belong to one epoch of a swarm.
 
-Paxos never uses it.
+A new epoch begins when a swarm is restarted after losing its majority. Epoch e numbers its views from `e * EPOCH_VIEWS`
+on, so all views of a later epoch have higher numbers.
+"""
+TAKEOVER_ATTEMPT = -1
+"""The Paxos ballot number that marks a record with which one member restarts a swarm that has lost its majority.
+
+Ordinary ballots are numbered from 0, so no other record has this number.
 """
 STAND_IN_VIEW = 2
-"""The swarm size at which a restarted member may vote in place of its previous process, unless the other restarted."""
+"""The only swarm size at which a restarted member may vote without first joining the swarm again.
+
+A restart loses a member's earlier votes. In a swarm of two, every majority includes the other member, which knows
+whatever was committed, unless it has restarted too.
+"""
 NO_DIGEST = b""
 MAX_ATTACHMENT_BYTES = 64
 _SIGNATURE_BYTES = 64

@@ -26,7 +26,10 @@ log = logging.getLogger(__name__)
 
 MIN_TIMEOUT_HEARTBEATS = 4
 MAX_TIMEOUT_HEARTBEATS = 600
-"""The longest wait for requested log entries, in heartbeats. A peer that awaits a majority may be silent for hours."""
+"""The longest wait for requested log entries before another peer is asked, in heartbeat intervals.
+
+The wait doubles after each timeout. It needs a limit because a swarm without a majority may not answer for hours.
+"""
 
 
 class Learner:
@@ -132,10 +135,17 @@ class Learner:
         self._receiving.pop(peer, None)
 
     def observe(self, sender: str, donor_height: int, log: Log, grew: bool, now: float) -> None:
-        """Note how far the log of the serving peer `sender` reaches, and complete an answered request.
+        """Update the state of the download after `sender` has sent a message with log entries.
 
-        `grew` says whether the message extended the local log. One that did not, from a sender that is ahead, was
-        merely a push.
+        The pending request counts as answered if the message extended the local log, or if the sender has no further
+        entries. Any other message was sent unasked, so the answer is still awaited.
+
+        Args:
+            sender: The sender's peer ID. The call does nothing unless this peer is downloading the log from it.
+            donor_height: The number of entries in the sender's log.
+            log: The local log.
+            grew: Whether the message extended the local log.
+            now: The current time.
         """
         if sender != self._donor:
             return
@@ -248,9 +258,10 @@ class CatchUp:
         self._replica.donor.send_entries(local_log, peer, height, may_serve)
 
     def on_later_height(self, height: int, local_log: Log, now: float) -> None:
-        """Request the log up to `height` after a consensus message for that position has reached a joining peer.
+        """Request the missing log entries after a vote or proposal for the later log position `height` has arrived.
 
-        Such a message means that its sender already counts this peer as a member.
+        Only a peer that is still joining does so. Such a message shows that the swarm has already admitted this peer,
+        in an entry that this peer has not downloaded yet.
         """
         if self._replica.is_learner:
             self.learner.observe_height(height)

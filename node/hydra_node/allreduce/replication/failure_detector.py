@@ -6,7 +6,7 @@ from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.record import MembershipView
 
 MAX_MISSED_HEARTBEATS = 3
-"""A member is considered down once it has been silent for this multiple of its usual gap between messages."""
+"""How long a member may be silent before it is considered down, in multiples of the usual gap between its messages."""
 GAP_DECAY = 0.99
 """The factor by which the longest observed gap between a member's messages shrinks with each further message."""
 

@@ -139,9 +139,11 @@ class Bootstrap:
         self.entry = None
 
     def has_abandoned(self, record: ViewRecord) -> bool:
-        """Return whether a swarm's first record names this process, which has since left or signed for another swarm.
+        """Return whether this process is a founder in `record`, a swarm's first record, but has since given up that
+        swarm.
 
-        Such a process must not vote in that swarm before it has joined anew.
+        It has done so if it has discarded that swarm's log, or has signed the founding of another swarm. It must then
+        join like a newcomer before it may vote in that swarm.
         """
         digest = records.digest(record)
         named = record.next.incarnation(self._me) == self._context.incarnation

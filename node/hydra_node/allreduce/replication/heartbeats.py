@@ -18,9 +18,15 @@ from hydra_node.allreduce.replication.replica import Replica
 MAX_MESH = 8
 """The largest swarm in which all members send heartbeats to each other. In a larger one, they watch only the leader."""
 IDLE_HEARTBEATS = 6
-"""The heartbeats without a new log entry after which a peer also contacts the discovered peers that are no members."""
+"""The number of heartbeats without a new log entry after which a peer suspects that its swarm has stalled.
+
+It then also sends its heartbeats to the peers that it has discovered outside the swarm's list of members.
+"""
 PROBE_HEARTBEATS = 20
-"""The heartbeats between two checks of whether a peer outside the swarm has taken it over in the meantime."""
+"""The number of heartbeat intervals between two heartbeats that a member also sends to peers outside its swarm.
+
+Their answers reveal whether one of them has restarted the swarm without this member, believing its majority lost.
+"""
 
 
 class Heartbeats:

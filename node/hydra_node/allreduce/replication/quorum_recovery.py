@@ -18,7 +18,10 @@ from hydra_node.allreduce.core.record import EPOCH_VIEWS, STAND_IN_VIEW, Record,
 DISCOVERY_TIMEOUT_FACTOR = 24
 """How long a restarted member waits for silent peers before it takes over, in multiples of `failure_timeout`."""
 MINUTE = 60 * 10**9
-"""One minute in nanoseconds. A member's incarnation is the start time of its process in that unit."""
+"""One minute in nanoseconds, for converting a process's start time to minutes.
+
+A peer that restarts a swarm derives the new epoch number from that time, so that no earlier number is used again.
+"""
 
 
 class QuorumRecovery:
@@ -48,10 +51,18 @@ class QuorumRecovery:
         return tuple(peer for peer in log.view.members if peer not in present)
 
     def is_due(self, log: Log, discovered: Iterable[str], now: float, *, excuse_absent: bool = False) -> bool:
-        """Return whether the swarm has provably lost its majority, and this peer is the one that should take it over.
+        """Return whether the swarm has lost its majority for good, and this peer is the one that should restart it.
 
-        A freshly restarted member may be unaware of later members, so it first waits for all `discovered` peers. With
-        `excuse_absent`, the members that are absent count as gone for good.
+        The majority is lost once heartbeats show that too many members have restarted, and so have lost their votes.
+        The peer with the most up-to-date log then restarts the swarm.
+
+        Args:
+            log: This peer's copy of the swarm's log.
+            discovered: The peers found on the network. A peer that has just restarted first waits a while for their
+                heartbeats, because they may have become members after its log ends.
+            now: The current time.
+            excuse_absent: Whether members that send no heartbeats count as gone for good. Otherwise the result is False
+                while any member is silent.
         """
         self._started = now if self._started is None else self._started
         context = self._context
@@ -90,9 +101,10 @@ class QuorumRecovery:
         self._context.send(members, Genesis(record=record))
 
     def on_proposal(self, sender: str, record: Record, log: Log) -> GenesisVote | None:
-        """Return this peer's consent to `sender` taking over the swarm, or None to refuse it.
+        """Return this peer's consent to `sender` restarting a swarm that has lost its majority, or None to refuse it.
 
-        It consents if the sender's log is at least as up to date as its own, and to at most one record per epoch.
+        This peer consents if the sender's log is at least as up to date as its own. Each restart has a number, its
+        epoch, and this peer consents to at most one `record` for each number.
         """
         if not self._context.policy.allows_takeover or not isinstance(record, ViewRecord) or not record.takes_over:
             return None

@@ -25,9 +25,11 @@ log = logging.getLogger(__name__)
 
 EARLY_HEIGHTS = 2  # how far ahead of the log a message may be and still be kept
 INCARNATION_MODULUS = 2**40
-"""Bounds what is added to a process's ID after the clock has moved backward.
+"""The bound on the offset that keeps a process's incarnation number unique after the clock has moved backward.
 
-The ID is a start time in nanoseconds, so its remainder still distinguishes restarts.
+An incarnation is normally the process's start time in nanoseconds, and must increase with each restart. If the log has
+a higher one for this peer, the process continues above that one, adding its start time modulo this value. Two restarts
+thus still get different numbers.
 """
 
 

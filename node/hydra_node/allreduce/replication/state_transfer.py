@@ -111,7 +111,11 @@ class Donor:
         return backlog_bytes > BATCH_BYTES + STATE_BYTES_PER_PARAMETER * log.size
 
     def forward(self, log: Log, entry: Entry) -> None:
-        """Send a newly committed entry to the subscribers that have all earlier ones; drop those that have joined."""
+        """Send a newly committed log entry to the peers that are catching up from this one and have all earlier
+        entries.
+
+        A peer that has finished catching up and takes part in the swarm is no longer served afterwards.
+        """
         record = entry.record
         # A follower drops an entry that does not extend its log, so sending it to the others would waste the uplink.
         caught_up = [peer for peer, follower in self.followers.items() if follower.next_height == record.height]
@@ -286,9 +290,17 @@ class StateTransfer:
         return isinstance(self._phase, _Idle)
 
     def outgrown_snapshot(self, donor_height: int) -> Log | None:
-        """Return the log of the snapshot that is downloading, if the results of the steps since then are as large.
+        """Detect that training is outrunning the download of a snapshot of the training state.
 
-        `donor_height` is the length of the swarm's log by now. The result is None otherwise, or without a download.
+        That is the case once the averaged gradients of the steps since the snapshot have at least as many bytes as the
+        snapshot, and as one batch of log entries. The caller then asks the leader to pause.
+
+        Args:
+            donor_height: The current number of entries in the swarm's log.
+
+        Returns:
+            The log as of the snapshot, which tells who the leader is. None if the download keeps up, or none is
+            running.
         """
         download = self._phase
         if not isinstance(download, _Downloading):
@@ -313,7 +325,8 @@ class StateTransfer:
         """Note that the workload could not load a snapshot, or apply a step after it, and now has no usable state.
 
         Returns:
-            The peer that served the snapshot on the first call after it, and None otherwise.
+            The ID of the peer that served the snapshot, so that the caller can blame it. Only the first failure after a
+            snapshot returns it. The steps that were queued behind that failure fail too, and return None.
         """
         self._pending_updates -= 1
         self._needs_snapshot = self._lacks_state = True
@@ -354,9 +367,11 @@ class StateTransfer:
             self.resync((peer,), now)
 
     def change_epoch(self, epoch: int, peer: str, now: float) -> None:
-        """Request a snapshot because `peer` belongs to a newer `epoch`, in which another member has taken over.
+        """Request a snapshot of the training state, because `peer` shows that the swarm was restarted without this
+        member.
 
-        The delay between requests is reset once per epoch.
+        `epoch` is the number of that restart. The first call for a new epoch sends the request at once, and later calls
+        respect the growing delay between requests.
         """
         if epoch > self._epoch:
             self._epoch = epoch
@@ -369,8 +384,8 @@ class StateTransfer:
     def request(self, peers: Iterable[str], now: float) -> None:
         """Request a snapshot of the training state from one of `peers`, unless an earlier request is still running.
 
-        The peers take turns, and each request may take twice as long as the one before. Repeated `Behind` messages do
-        not shorten that delay after an unusable snapshot.
+        The peers are asked in turn, and the timeout doubles with each request. After an offered snapshot was declined,
+        the next request still waits for that timeout, unless the local state is known to be wrong.
         """
         is_urgent = self._needs_snapshot and isinstance(self._phase, _Idle)
         if self._timer.is_running(now) and not is_urgent:
@@ -389,9 +404,10 @@ class StateTransfer:
         self._context.send((donor,), msg.StateRequest())
 
     def on_heartbeat(self, members: Iterable[str], now: float) -> None:
-        """Retry a snapshot request that has timed out with another peer, or repeat the requests for overdue chunks.
+        """Retry whatever is overdue in the download of a snapshot of the training state.
 
-        A peer without any training state also considers the current `members` as sources.
+        If the whole request has timed out, another peer is asked. If only chunks are overdue, they are requested again.
+        A peer without any training state may also ask the swarm's current `members`.
         """
         phase = self._phase
         patience = CHUNK_TIMEOUT_HEARTBEATS * self._context.options.heartbeat_interval

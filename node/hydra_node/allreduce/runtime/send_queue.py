@@ -18,15 +18,21 @@ log = logging.getLogger(__name__)
 MAX_QUEUED = 512
 SEND_TIMEOUT_SECONDS = 60.0
 MIN_BULK_BYTES = 256 * 1024
-"""The smallest payload that is sent through the bulk transport, apart from heartbeats and votes.
+"""The smallest payload that is sent through the separate queue for large messages, so that it delays no heartbeat.
 
-Vectors count as float32 even if they are quantized: a codec implies slow links, on which a smaller payload delays
-heartbeats just as long.
+A vector's size is counted as float32 even if it is quantized. Quantization is used on slow links, on which the smaller
+payload would delay heartbeats and votes just as long.
 """
 MAX_CHUNKS = 8
-"""The most snapshot chunks that are queued per peer. All must be of one snapshot, since each keeps that in memory."""
+"""The most chunks of a snapshot of the training state that may be queued for one peer.
+
+They must all belong to the same snapshot, because a queued chunk keeps its whole snapshot in memory.
+"""
 RETRANSMIT_SECONDS = 2.0
-"""How long a vector that was just sent is not sent again, because data reported missing is probably still in flight."""
+"""The seconds after sending a vector slice during which it is not sent to the same peer again.
+
+If the peer reports the slice as missing so soon, the slice is probably still in transit.
+"""
 
 _Key = tuple[object, ...]
 """Identifies duplicates. It starts with the type of the message, and is empty if duplicates are harmless."""

@@ -1,12 +1,13 @@
 """Upper limits on the L2 norm of a step's averaged gradient, which anybody can check without recomputing the step.
 
-Audits draw few steps, so most single lies stay in the model. `vectors.clip_factors` bounds a false contribution, but
-the member that sums a slice could still sign any sum. By the triangle inequality, a true sum is no longer than its
-weighted terms together, and quantization lengthens it by a known factor at most. Members and validators refuse anything
-longer.
+Validators recompute only a few steps, so a single false value usually stays in the model, and its size must be limited.
+`vectors.clip_factors` limits a false gradient, but the member that sums a slice of the gradients could still sign any
+sum. By the triangle inequality, the norm of a true sum is at most the weighted sum of the gradients' norms, and
+quantization increases it by at most a known factor. Members and validators refuse a sum with a larger norm.
 
-Machines round norms differently. Each of the three limits below therefore allows a little more than the one before, or
-a liar could aim between two of them, and have an honest leader deposed or a committed step refused.
+Machines round norms differently. So `vote_limit` allows a little more than `shard_limit`, and `audit_limit` a little
+more than `vote_limit`. Otherwise a liar could choose a norm that passes one check and fails the next, and so have an
+honest leader replaced or a committed step refused.
 """
 
 from collections.abc import Sequence
@@ -28,10 +29,15 @@ def shard_limit(norms: Sequence[float], weights: Sequence[float], codec: str) ->
 
 
 def vote_limit(norms: Sequence[float], weights: Sequence[float], codec: str) -> float:
-    """Return the largest L2 norm of an averaged gradient for which a member votes, given the gradients' signed `norms`.
+    """Return the largest L2 norm that a step's averaged gradient may have for a member to vote for the step.
 
-    Slices that are within their `shard_limit` always pass together (Minkowski's inequality), if the leader has compared
-    the slices' measured norms with the signed ones.
+    If each summed slice is within its `shard_limit`, the whole result is within this limit (Minkowski's inequality).
+    That requires the leader to have checked each gradient's signed norm against the measured norms of its slices.
+
+    Args:
+        norms: The L2 norm that each member has signed for its gradient.
+        weights: The factor of each gradient in the average.
+        codec: The name of the wire format to which the result is quantized.
     """
     return _MARGIN * NORM_SLACK * shard_limit(norms, weights, codec) + 100 * _UNDERFLOW
 

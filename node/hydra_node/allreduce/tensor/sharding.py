@@ -26,9 +26,10 @@ MAX_PENALTY = 16
 A member that has missed its deadline altogether is assigned this value.
 """
 PENALTY_DECAY = 0.9
-"""The factor by which the upload time assumed for a late member shrinks per step.
+"""The factor by which the upload time that is assumed for a member that was late shrinks with each step.
 
-After the largest penalty, a member sums no slice for 17 steps.
+From the largest penalty, `MAX_PENALTY` times the median, it takes 17 steps to fall below about three times the median.
+Only then does the member sum a slice of the gradients again.
 """
 
 
@@ -74,9 +75,10 @@ class LinkSpeeds:
         self._observed[peer] = max(self._observed.get(peer, 0.0), min(pace, limit))
 
     def on_step(self, members: Collection[str]) -> None:
-        """After a step, reduce the penalties of late members, and forget the claimed speeds of peers that have left.
+        """After a step, lower the upload times assumed for late members, and forget the claimed speeds of former
+        members.
 
-        Leaving and joining again does not clear a penalty.
+        The time that is assumed for a late member is kept if it leaves, so that joining again does not reset it.
         """
         self._reported = {peer: pace for peer, pace in self._reported.items() if peer in members}
         self._observed = {peer: PENALTY_DECAY * pace for peer, pace in self._observed.items() if pace > MIN_PACE}

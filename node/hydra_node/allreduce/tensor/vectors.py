@@ -29,7 +29,10 @@ ROW = 4096
 NORM_SLACK = 1.01  # far above the factor by which the computed norms of one vector differ between machines
 TINY = 1e-30
 MIN_COMPARED = 3
-"""The fewest gradients in a step among which a false one can be recognized by its norm."""
+"""The fewest gradients that a step must have for each one to be clipped by comparing its norm with the others'.
+
+With only two, there is no telling which of them has the false norm.
+"""
 
 
 def chunk_length(size: int) -> int:

@@ -53,7 +53,10 @@ class Contract:
         self._require_callable = require_callable
 
     def call(self, function: str, *args: Any, gas: int | None = None) -> ContractCall:
-        """Encode a call of the Solidity `function` with `args`without sending it. Pass the result to `Sender.send`."""
+        """Encode a call of the Solidity `function` with `args`, without sending it.
+
+        Pass the result to `Sender.send`.
+        """
         title = f"{self.NAME}.{function}"
         self._require_callable(title)
         return ContractCall(title, self.address, encode_call(self.NAME, function, args), gas=gas)

@@ -1,7 +1,9 @@
-"""The limits on the memory and disk that a job may need, which follow from the machine that validators must have.
+"""The network-wide limits on the memory and disk that a job may need.
 
-If each validator went by its own machine, a sponsor could size a job so that only validators with the sponsor's own
-stake complete the quorum. It could then obtain the work, abstain from the vote, and be refunded.
+They follow from the smallest machine that the network requires of a validator, so that every validator can check every
+job. If each validator instead declined the jobs that are too large for its own machine, a sponsor could choose a size
+for which a quorum needs the sponsor's own validators. After receiving the work, those could abstain from the vote on
+its pay, and the sponsor would be refunded.
 """
 
 import math

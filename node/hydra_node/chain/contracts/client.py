@@ -47,7 +47,10 @@ CONNECT_TIMEOUT = 5.0
 FIRST_CONTACT_SECONDS = 20.0
 """How long a public chain's endpoint is retried if it has never worked, and so may be a wrong URL."""
 OUTAGE_SECONDS = 120.0
-"""How long a command waits for a public chain's endpoint that has worked."""
+"""The seconds for which a command retries a request during an outage of a public chain's endpoint.
+
+It applies to an endpoint that has answered before. One that never has gets only `FIRST_CONTACT_SECONDS`.
+"""
 _HEAD_SAMPLES = 3
 
 

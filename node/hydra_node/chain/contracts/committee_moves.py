@@ -1,9 +1,10 @@
-"""Compute the digests that a job's validators sign to act together, exactly as `TrainingRegistry` does.
+"""Compute the digests that a job's validators sign to act together, exactly as the `TrainingRegistry` contract does.
 
-A job's committee of validators has three *moves*: it certifies steps, restarts the trainers, or changes who has a seat
-in the job. Each validator signs `move_digest(...)` with `ChainClient.sign_message`. Whoever has collected a quorum
-sends the signatures, in ascending order of signer, to `certify`, `restart` or `seat`. The digest then becomes the job's
-*link*, which the next move's digest covers. So two moves that follow the same link cannot both succeed.
+The validators of a job can take three joint actions, called *moves*: certify training steps, restart the trainers, or
+change which trainers hold the job's limited places (*seats*). Each validator signs `move_digest(...)` with
+`ChainClient.sign_message`. Whoever has collected a quorum sends the signatures, in ascending order of signer, to the
+contract's `certify`, `restart` or `seat`. The digest then becomes the job's *link*, which the next move's digest
+covers. So two moves that follow the same link cannot both succeed.
 """
 
 from enum import IntEnum
@@ -35,13 +36,14 @@ _KINDS = {Certificate: _Kind.CERTIFY, Launch: _Kind.RESTART, Seating: _Kind.SEAT
 
 
 def move_digest(deployment: Deployment, job_id: int, link: bytes, move: Move) -> bytes:
-    """Return the digest that a job's validators sign to certify steps, restart the trainers or change their seats.
+    """Return the digest that a job's validators sign to take a joint action, or *move*, in the training contract.
 
     Args:
         deployment: The network's contracts, so that the signature is valid nowhere else.
         job_id: The training job.
         link: The digest of the job's previous move, or 32 zero bytes for the first.
-        move: The certificate, the new launch or the new seating.
+        move: A `Certificate`, which certifies training steps; a `Launch`, which restarts the training with a list of
+            trainers; or a `Seating`, which changes the trainers that hold the job's limited places.
 
     Raises:
         HydraError: A field of the move does not fit its Solidity type.

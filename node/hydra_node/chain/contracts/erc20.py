@@ -12,7 +12,10 @@ from hydra_node.errors import HydraError
 
 MAX_DECIMALS = 36
 UNNAMED = "tokens"
-"""Stands in for a symbol that is missing, unsafe to show, or that of the coin which pays for gas."""
+"""The word that is shown after an amount if the token's own symbol cannot be used.
+
+That is the case if the symbol is missing, is unsafe to print, or imitates the coin that pays for gas, such as "ETH".
+"""
 _GAS_UNITS = ("eth", "ether", "gwei", "wei")
 _WORD_BYTES = 32
 _MAX_TEXT_BYTES = 1024

@@ -59,8 +59,9 @@ def resend_lost(sender: Sender, history: EventStore) -> None:
 def is_safe_to_resend(entry: OutboxEntry, history: EventStore) -> bool:
     """Return whether a transaction that was lost when the host restored a backup can be sent again automatically.
 
-    It can if it carries a person's decision, such as a transfer, and any job or submission that it names is older than
-    the backup. A newer number may now belong to somebody else's.
+    Only calls that a person has asked for qualify, such as a transfer, since background tasks repeat their own. If the
+    call names a job or submission, that must be older than the backup. The number of a newer one may since have been
+    given to somebody else's job or submission.
     """
     title = entry.call.title
     number = int.from_bytes(entry.call.data[_FIRST_ARGUMENT])
@@ -80,7 +81,7 @@ def is_safe_to_resend(entry: OutboxEntry, history: EventStore) -> bool:
 
 
 def warn_of_restore(history: EventStore) -> None:
-    """Log a warning if this machine has noticedin the last day that the network's host restored an older backup."""
+    """Log a warning if this machine has noticed in the last day that the network's host restored an older backup."""
     history.refresh()
     if any(time.time() - each.noticed_at < REMINDER_SECONDS for each in history.rollbacks):
         log.warning(

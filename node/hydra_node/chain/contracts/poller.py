@@ -31,7 +31,10 @@ class Urgency(Enum):
     """How soon a task needs to learn of new events on the chain, which sets the interval between polls."""
 
     IDLE = auto()
-    """Whatever the task waits for leaves at least the network's shortest voting window to react."""
+    """The task is only watching for new work, so the chain can be polled rarely.
+
+    Any event that it waits for leaves it at least the network's shortest voting window in which to react.
+    """
     WORKING = auto()
     """The task is training, voting or checking a result, or a person is waiting for it."""
 

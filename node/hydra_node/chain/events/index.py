@@ -30,7 +30,10 @@ from hydra_node.chain.bindings.base import ContractEvent, E, JobEvent
 from hydra_node.chain.events.archive import Archive
 
 SAVED_STATES = 8
-"""The states kept of each fold. A query or a reorg that reaches behind all of them folds from the start."""
+"""The number of intermediate results that `EventIndex.fold` caches for each query, to continue from them later.
+
+If a query or a reorganization goes back further than all of them, the result is recomputed from the first event.
+"""
 _REMEMBERED_EVENTS = 16_384  # in the archive's answers
 _FOLDED_AT_ONCE = 512
 
@@ -190,9 +193,9 @@ class EventIndex:
             self._begin_after(archive, events, final_block)
 
     def extend_archive(self, archive: Archive) -> None:
-        """Switch to an `archive` on disk that covers more blocks, and drop the events that it has from memory.
+        """Switch to an `archive` on disk that covers more blocks, and drop the events of those blocks from memory.
 
-        The cached states that no query has used since the previous switch are dropped too.
+        The cached results of `fold` that no query has used since the previous switch are dropped too.
         """
         with self._index_lock:
             self._states = {query: saved for query, saved in self._states.items() if query in self._used}

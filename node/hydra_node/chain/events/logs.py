@@ -33,7 +33,10 @@ from hydra_node.chain.rpc.schema import time_at, to_int
 from hydra_node.errors import HydraError
 
 RECENT_BLOCKS = 1_024
-"""How many blocks below the latest one a range of logs counts as recent, and so must be shown to be complete."""
+"""The number of latest blocks whose logs get the stricter check for completeness, since a node may still lack them.
+
+Their logs are read with `RangeReader.witnessed`, and those of older blocks with `RangeReader.twice`.
+"""
 _CACHED_BLOCKS = 256
 _QUERIES_BEFORE_RECEIPTS = 3  # which cost a request for each transaction
 
@@ -74,7 +77,13 @@ class RangeReader:
         return [logs[identity] for identity in sorted(logs)]
 
     def twice(self, first: int, last: int, also: Sequence[str] = ()) -> list[Log]:
-        """Request the logs of the blocks `first` to `last` twice, and return them if both answers agree."""
+        """Request the logs of the blocks `first` to `last` twice, to detect an incomplete answer, and return them.
+
+        The logs include those of the further contract addresses in `also`.
+
+        Raises:
+            RangeFailedError: The two answers differ.
+        """
         logs = self.once(first, last, also)
         if list(map(_identity, logs)) != list(map(_identity, self.once(first, last, also))):
             raise RangeFailedError(f"nodes disagree about the logs of blocks {first} to {last}")
@@ -317,7 +326,10 @@ class EventLog:
         return self._decoder.event(record)
 
     def observe(self, block: int) -> None:
-        """Refuse later answers from nodes that have not reached the block number `block`, seen by another process."""
+        """Note that the chain has reached the block number `block`, so that answers from nodes behind it are refused.
+
+        Use it for a block that this connection has not seen itself, such as one that another process has stored.
+        """
         self._rpc.observe(block)
 
     def batches(self, from_block: int, head: int) -> Iterator[LogRange]:

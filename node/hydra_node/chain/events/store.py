@@ -33,7 +33,10 @@ from hydra_node.system import filesystem
 
 DEPTH = 64
 MAX_LOADED_EVENTS = 1_000
-"""How many events below the anchor stay in memory before all of them are left to the archive."""
+"""The most events of old blocks, which no reorganization will replace, that the event store keeps in memory.
+
+Once there are more, all of them are dropped from memory, and are read from the SQLite file when needed.
+"""
 _REMEMBERED_TIPS = 4
 _POLLED_DEPTHS = 4  # that the anchor falls behind before a poll spends requests on moving it
 _SCHEMA = """

@@ -118,7 +118,7 @@ class NotAMemberError(HydraError):
 
 
 def statement(member_key: bytes) -> bytes:
-    """Return the message that a wallet signson joining a hosted network, to declare that `member_key` acts for it."""
+    """Return the message that a wallet signs on joining a hosted network, to declare that `member_key` acts for it."""
     return b"hydra-member/1:" + member_key
 
 

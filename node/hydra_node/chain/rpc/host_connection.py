@@ -28,9 +28,15 @@ from hydra_node.chain.rpc.hosted_url import MAX_ADDRESSES, HostAccess, is_proxy,
 from hydra_node.chain.rpc.transport import IDLE_CONNECTIONS, MIN_BYTES_PER_SECOND, RpcEndpoint
 
 MAX_IDLE_SECONDS = 30.0
-"""An older connection is not used again, since a router may have forgotten it without telling either side."""
+"""The longest time for which a connection to a network's host may lie unused and still be reused, in seconds.
+
+After that, a router may have dropped the connection without telling either side.
+"""
 MAX_RESPONSE_BYTES = 4 * 2**20
-"""Several times the largest response of an honest host. Anybody can be a host, by sending a link."""
+"""The largest response that is accepted from a network's host, which is several times what an honest host sends.
+
+A limit is needed because anybody can become a user's host, by sending them a link to join.
+"""
 _READ_BYTES = 2**16
 
 

@@ -152,10 +152,14 @@ class EndpointPool:
 
 
 Ask = Callable[[str, Sequence[Any]], Any]
-"""Sends a method with its parameters once, and returns the result."""
+"""A function that sends one JSON-RPC request, given its method and parameters, and returns the result without retrying.
+"""
 
 CONFIRMATIONS = 2
-"""How often a negative answer is asked for again if it does not show how far its node had come."""
+"""How many more times a JSON-RPC request is sent after a negative answer, such as an unknown block or an empty account.
+
+Such an answer does not show which block the node had reached, so it may come from a node that lags behind the chain.
+"""
 _EMPTY_VIEW = {"to": "0x" + "00" * 20, "data": "0x"}
 _UNKNOWN_ACCOUNT = ("0x", "0x0")
 _WORD = 32

@@ -12,10 +12,16 @@ from hydra_node.chain.rpc.errors import NoResponseError, RpcUnavailableError
 INITIAL_BACKOFF = 0.05
 MAX_BACKOFF = 2.0
 QUIET_SECONDS = 2.0
-"""Shorter outages are routine on a hosted endpoint, and are not reported."""
+"""The seconds for which a chain's endpoint must be unavailable before the user is warned.
+
+Shorter outages are routine with providers of JSON-RPC endpoints.
+"""
 REPORT_SECONDS = 30.0
 BRIEF_PATIENCE = 5.0
-"""An operation whose retry timeout is this many seconds or fewer reports only its error, and no outage."""
+"""The retry timeout, in seconds, up to which no warning is logged while a request to the chain is being retried.
+
+Such a request gives up soon, and its error tells the user of the outage.
+"""
 CHECK_THE_NODE = "check that the node is running and the URL is correct"
 WAIT_FOR_THE_HOST = (
     "check your connection, or try again when the host is back: no deadline passes while it is down. "

@@ -29,9 +29,16 @@ from hydra_node.errors import HydraError
 from hydra_node.system.schema import count_json_values
 
 MAX_RESPONSE_BYTES = 6 * 2**20
-"""Enough for a receipt with 2 MiB of logged data, which costs 2^24 gas. A longer range of logs is read in parts."""
+"""The largest JSON-RPC response that is accepted over HTTP, in bytes.
+
+It fits the receipt of a transaction that spends 2^24 gas on logging 2 MiB of data, which hex encoding doubles. If the
+logs of a range of blocks exceed the limit, they are requested in shorter ranges.
+"""
 MAX_JSON_VALUES = 80_000
-"""Enough for 4,000 logs. Parsing keeps the interpreter's lock, so that even in a thread it stalls the event loop."""
+"""The most JSON values that a JSON-RPC response may contain, which is enough for 4,000 contract logs.
+
+Parsing JSON holds Python's global interpreter lock, so a huge response would stall the event loop even from a thread.
+"""
 MIN_BYTES_PER_SECOND = 20_000
 MAX_RETRY_AFTER = 10
 IDLE_CONNECTIONS = 4

@@ -44,9 +44,9 @@ URGENT_CALLS = frozenset(
 def fee_cap(title: str, max_fee: int) -> int:
     """Return the most wei that a transaction may cost in gas: the user's `max_fee`, or ten times that if it is urgent.
 
-    `title` names the call, such as "Voting.reveal". Missing the deadline of an urgent call loses a bond, pay or votes,
-    or lets a false result stand. Under a single cap, a node would accept a duty just below it, and fail that duty after
-    the slightest rise of the price.
+    `title` names the call, such as "Voting.reveal". A call is urgent if missing its deadline loses a bond, pay or
+    votes, or lets a false result stand. With one cap for all calls, a validator could accept a job while gas costs just
+    less than the cap, and be unable to vote on that job after the slightest rise of the price.
     """
     return max_fee * URGENT_FACTOR if title in URGENT_CALLS else max_fee
 

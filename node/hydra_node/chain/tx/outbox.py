@@ -224,8 +224,10 @@ class Outbox:
     def interrupted(self, call: ContractCall | None = None) -> list[OutboxEntry]:
         """Return the transactions whose sender stopped, for example by a crash, before it learned their outcome.
 
-        With `call`, only the transactions that equal it apart from the gas limit are returned. The caller must hold the
-        account's lock, because two concurrent probes would take each other for the sender that is still waiting.
+        With `call`, only the transactions that equal it apart from the gas limit are returned.
+
+        The caller must hold the account's lock. This method tests whether a sender is alive by briefly taking that
+        sender's lock file, so a concurrent call would find the file locked, and conclude that the sender is alive.
         """
         owned = self._select("owner IS NOT NULL")
         if call is not None:

@@ -302,10 +302,12 @@ class Sender:
 
     @contextmanager
     def operation(self) -> Iterator[TxScope]:
-        """Keep the transactions that this thread sends within the block resumable until the block has ended.
+        """Group this thread's transactions within a `with` block, so that repeating an interrupted block pays only
+        once.
 
-        Print or save a result inside the block. If that fails, or the process crashes, repeating the calls returns
-        their receipts and pays nothing more. A nested block belongs to the outer one.
+        The transactions count as reported to the caller only when the block ends, so print or save their results inside
+        it. If that fails, or the process crashes, repeating the same calls returns the receipts of the earlier
+        transactions instead of sending new ones. A nested block belongs to the outer one.
         """
         if self._thread.operation is not None:
             yield self._thread.operation

@@ -15,7 +15,10 @@ from hydra_node.errors import HydraError
 
 TIMEOUT = 120.0
 is_abandoned: ContextVar[Callable[[], bool]] = ContextVar("is_abandoned", default=lambda: False)
-"""Tells whether the work that started this thread has been canceled, after which no new call is signed for it."""
+"""Holds a function that returns whether the asyncio task on whose behalf this thread runs has been canceled.
+
+Canceling a task does not stop its threads, so `Sender` calls the function, and signs no new transaction if it is True.
+"""
 
 
 class TransactionRejectedError(HydraError):
