@@ -1,4 +1,4 @@
-"""The handle of a data campaign."""
+"""`Campaign`, the object with which Python code follows a data campaign, submits to it and exports its dataset."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""The handle of a dataset in IPFS."""
+"""`Dataset`, the object with which Python code refers to a dataset in IPFS, and downloads it."""
 
 from __future__ import annotations
 

@@ -60,8 +60,9 @@ class EscrowHandle(Handle[T]):
         escrow.cancel(self._session, self.number)
 
     def appeal(self) -> None:
-        """Appeal the validators' latest vote on the pay while it is not final, so that all validators vote again.
+        """Challenge the validators' latest vote on who is paid how much for this job or campaign.
 
-        This costs twice the validator fee.
+        All validators of the network then vote again. An appeal is possible only until the vote is final. It costs
+        twice the job's validator fee, which is lost if the result stands.
         """
         appeal_round(self._session, self.number, self._session.signer.settlements.round(self.number).number)

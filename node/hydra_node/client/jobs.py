@@ -1,4 +1,4 @@
-"""The handle of a training job."""
+"""`Job`, the object with which Python code follows a training job, verifies it and exports its model."""
 
 from __future__ import annotations
 

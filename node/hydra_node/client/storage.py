@@ -20,7 +20,13 @@ class ContentState(StrEnum):
 
 @dataclass(frozen=True, order=True)
 class Content:
-    """A dataset, model or other content that a node pins. `tag` says why, and is empty if the user asked for it."""
+    """A dataset, model or other content that a node has pinned, which means that it keeps the content on disk.
+
+    Attributes:
+        cid: The content's identifier in IPFS.
+        state: Whether the node has all of the content, or only a part.
+        tag: What the content is kept for, such as "training/3/dataset". It is empty if the user asked for the content.
+    """
 
     cid: str
     state: ContentState

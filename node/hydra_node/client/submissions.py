@@ -1,4 +1,4 @@
-"""The handle of a contributor's submission to a campaign."""
+"""`Submission`, the object with which a contributor follows or withdraws data that it has given to a campaign."""
 
 import asyncio
 
@@ -11,7 +11,8 @@ from hydra_node.roles.contributor.status import SubmissionStatus, statuses
 class Submission(Handle[Scored]):
     """Data that was given to a campaign. Get one from `Campaign.submit` or `Client.submission`.
 
-    `wait` reveals and serves the data, claims the reward and the bond, and returns the score.
+    `wait` completes the submission and returns its score. It discloses the data, of which the chain at first has only a
+    hash, and lets validators download it. It then claims the pay and the bond, which is the deposit paid on submitting.
     """
 
     def status(self) -> SubmissionStatus:
@@ -19,11 +20,11 @@ class Submission(Handle[Scored]):
         return next(each for each in statuses(self._session) if each.submission == self.number)
 
     def cancel(self) -> None:
-        """Withdraw the submitted data from its campaign, and stop serving it. This cannot erase copies that others
-        have.
+        """Withdraw the submitted data from its campaign, and stop serving it to peers.
 
-        Until the campaign closes, this forfeits the pay and the bond. After that, you keep both. Later jobs and exports
-        always leave the items out.
+        Until the campaign closes, this forfeits the pay and the bond (the deposit paid on submitting). After that, you
+        keep both. Later jobs and exports always leave the items out, but copies that others already have cannot be
+        erased.
         """
         workflow.revoke(self._session, self.number)
 

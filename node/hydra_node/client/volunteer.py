@@ -1,6 +1,6 @@
-"""The owner's controls for the daemon, which serves a wallet's jobs and can train in the computer's spare time.
+"""`Volunteer`, which controls the daemon: the background process that runs a wallet's node and can train in spare time.
 
-Methods import what only they need, so that a pause takes effect without waiting for the trainer's libraries.
+Slow imports are inside the methods that need them, so that `pause` does not have to wait for the training libraries.
 """
 
 import time

@@ -126,9 +126,11 @@ class EnrolledDaemon:
             self._pause_after_audit(event.job)
 
     def review_audits(self, reader: ChainClient) -> None:
-        """Pause this computer's training if validators have banned its wallet from a job while it was off.
+        """Pause this computer's training if validators have banned its wallet from a job while the computer was off.
 
-        No trainer returns to such a job, so no event would report the ban.
+        A ban means that validators have found a wrong result, so further training could lose more stake. This method
+        asks the chain about each unfinished job, because a trainer does not rejoin a job that has banned it, and so
+        would never report the ban.
         """
         unfinished = Activity.starting(self.home, self.enrollment.wallet, volunteer_folder(self.home)).jobs
         for job_id in unfinished:
@@ -158,7 +160,7 @@ class EnrolledDaemon:
 
 
 def main() -> None:
-    """Run the daemon."""
+    """Run the background process of a wallet's node, with the home folder and the mode that the command line gives."""
     terminal.prepare_streams()
     parser = argparse.ArgumentParser(description=main.__doc__)
     parser.add_argument("home", type=Path)

@@ -81,11 +81,14 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def starting(cls, home: Path, wallet: str, folder: Path) -> Self:
-        """Return the status report with which a trainer in this process begins.
+        """Return the first status report of a trainer that is starting in this process.
 
-        `folder` is where the process is registered.
+        The report includes the unfinished jobs from the wallet's previous report, because their pay is still pending.
 
-        It takes over the unfinished jobs of the wallet's last report, whose pay is still pending.
+        Args:
+            home: Hydra's home directory, which holds the previous report.
+            wallet: The name of the trainer's wallet.
+            folder: The directory in which this process is registered, where readers check whether it is still running.
         """
         jobs = next((each.jobs for each in read_all(home) if each.wallet == wallet), {})
         return cls(wallet=wallet, pid=os.getpid(), folder=str(folder), jobs=jobs)

@@ -37,7 +37,12 @@ STOP_SECONDS = 300.0  # a trainer first hands its work over
 
 
 class Mode(StrEnum):
-    """Why the background daemon runs, which decides when it exits and whether it may train. Only ENROLLED can train."""
+    """Why the background daemon runs, which decides when it exits and whether it may train.
+
+    An ON_DEMAND daemon finishes the work that a command has left, such as claiming pay, and then exits. A SERVE daemon
+    runs until it is stopped, and also relays for peers. An ENROLLED daemon runs with the settings that `volunteer
+    start` has saved, and is the only kind that can train.
+    """
 
     ON_DEMAND = auto()  # left by a command, and exits when no duty is left
     SERVE = auto()  # also relays for peers, until it is stopped
@@ -99,7 +104,12 @@ def acts_for_wallet(session: Session) -> bool:
 
 
 def serve(session: Session, mode: Mode = Mode.SERVE) -> Operation[None]:
-    """Start the wallet's node in a thread of this process, and return a handle on it. It does not train."""
+    """Start the wallet's node in a thread of this process, and return an operation to wait for it or cancel it.
+
+    The node serves content to peers and does the background work of the wallet's jobs, such as claiming pay, but does
+    not train. With `Mode.ON_DEMAND`, it ends once no such work is left. Otherwise it also relays for peers, and runs
+    until it is canceled.
+    """
     on_demand = mode is Mode.ON_DEMAND
     client = None
     if session.has_network:
@@ -146,9 +156,9 @@ def stop(folder: Path, which: Callable[[ProcessRecord], bool] = lambda _: True) 
 
 
 def warn_unattended(session: Session, wallet: str) -> None:
-    """Warn the user that no background process now reveals the wallet's data or claims its rewards.
+    """Warn the user that no background process now completes the wallet's data submissions or claims its rewards.
 
-    It warns without asking the chain whether there is such work, since a commitment may still be pending.
+    The warning is given even if the chain shows no such work, because a submission's transaction may not be mined yet.
     """
     session.note(
         f"warning: no daemon now reveals data, claims rewards or fetches results for the wallet {wallet}, "
@@ -160,9 +170,10 @@ def warn_unattended(session: Session, wallet: str) -> None:
 
 @contextlib.contextmanager
 def warn_if_daemon_lost(session: Session) -> Iterator[None]:
-    """Guard a block that replaces the wallet's daemon: if it fails, warn that the wallet's jobs may be unattended.
+    """Wrap code that stops the wallet's daemon and starts another, and warn the user if that code raises an exception.
 
-    There is no warning if no daemon ran before, or on a hosted network.
+    The warning says that no process may now be completing the wallet's submissions or claiming its pay. There is no
+    warning if no daemon ran before, or on a hosted network. The exception is always raised again.
     """
     folder = WalletNode(session).folder
     earlier = find_daemon(folder)

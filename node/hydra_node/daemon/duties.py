@@ -54,7 +54,11 @@ MAX_CONCURRENCY = 4  # for ended jobs, whose documents may have no provider
 SWEEP_SECONDS = 60.0
 DEVNET_GRACE_SECONDS = 30.0
 HEAD_START = 1 / 3
-"""The share of the time allowed for a reveal in which it is left to a running command, so gas is not paid twice."""
+"""How long the daemon leaves the second transaction of a data submission to a command that is still running.
+
+That transaction reveals the data, whose hash the first has put on chain. If both processes sent it, gas would be paid
+twice. The time is a fraction of the campaign's voting window, the time allowed for each phase of the validators' vote.
+"""
 
 
 class DutyRole(StrEnum):
@@ -138,13 +142,13 @@ def _marker_name(duty: Duty) -> str:
 
 
 class DutyRunner:
-    """Does the background work for the jobs of `account`: it reveals data, claims rewards and fetches results.
+    """Does the background work for the jobs of `account`: it completes submissions, claims rewards and fetches results.
 
     With a read-only client, work that needs a signature stays pending.
 
     Attributes:
-        idle: Whether no work is left or on its way, except for what keeps failing.
-        delayed_at: The monotonic time since which every poll of the chain has failed, or 0.
+        idle: Whether no work is left or expected, except for work that keeps failing.
+        delayed_at: The `time.monotonic` since which every poll of the chain has failed, or 0 if the chain answers.
     """
 
     def __init__(self, host: Host, client: ChainClient, account: str, config: Config) -> None:
@@ -345,9 +349,10 @@ class DutyRunner:
 
 
 def is_finished(duties: DutyRunner, client: ChainClient, rpc: str) -> bool:
-    """Return whether an on-demand daemon may exit: it has no work left, or its local devnet has stopped.
+    """Return whether a daemon that was started only to finish a wallet's pending work may exit.
 
-    Any other outage of the chain is waited out.
+    It may exit if no work is left, or if its chain is a local development network that has stopped answering for
+    DEVNET_GRACE_SECONDS. If any other chain stops answering, the daemon waits for it to return.
     """
     loopback = not rpc or urlsplit(rpc).hostname in {"127.0.0.1", "::1", "localhost"}
     stopped = 0 < duties.delayed_at < time.monotonic() - DEVNET_GRACE_SECONDS

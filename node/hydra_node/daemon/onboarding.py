@@ -26,9 +26,10 @@ from hydra_node.session.session import Session
 from hydra_node.system.sandbox import confinement
 
 USUAL_STAKES = 10
-"""The default stake, as a multiple of what jobs usually ask for.
+"""How many times the stake that a job usually requires a new volunteer stakes by default, if it has the tokens.
 
-A job may ask for several times the usual stake, and still holds it while the next job begins.
+The usual stake would be too little: some jobs require several times as much, and a finished job still locks its part of
+the stake while the next job begins.
 """
 FUNDS_POLL_SECONDS = 3.0
 

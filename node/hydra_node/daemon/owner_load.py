@@ -1,8 +1,9 @@
-"""Notice when a computer's owner needs it.
+"""Measure how much a computer's owner is using it, and decide when a trainer should pause.
 
-A trainer's low priority already lets short bursts of other work go first. Under a lasting load it should leave, since
-its swarm would wait for it in every step. But returning means loading the model and catching up on the missed steps,
-which nobody pays for and which takes the peers' uplinks. So a trainer is slow to leave, and slower to return.
+A trainer runs at low priority, so short bursts of other work need no pause. Under a lasting load, the trainer should
+leave its job, because the other trainers would wait for it in every step. But to return, it must load the model and
+download the steps that it has missed, which is unpaid and uses the other trainers' bandwidth. So a trainer pauses only
+after a lasting load, and resumes only after an even longer quiet time.
 """
 
 import contextlib
@@ -88,7 +89,8 @@ class _Reading(NamedTuple):
 class LoadMeter:
     """Measures the use of the processor by everything but Hydra and other programs of low priority.
 
-    It subtracts those from the total. Adding up the others would miss short-lived processes, such as a compiler's.
+    It subtracts the CPU time of Hydra and of those programs from the system's total. Adding up all other processes
+    instead would miss the ones that start and end between two measurements, such as a compiler's.
     """
 
     _previous: _Reading | None = None

@@ -1,4 +1,7 @@
-"""A pause of all trainers in a home. It is a file, so that it outlasts restarts of a trainer and of the computer."""
+"""Pause and resume all trainers that share one Hydra home directory.
+
+A pause is saved as a file, so that it outlasts restarts of a trainer and of the computer.
+"""
 
 import datetime
 import logging

@@ -24,9 +24,10 @@ def save(address: str, password: Password) -> None:
 
 
 def load(address: str) -> Password:
-    """Return a wallet's password from the system's keyring.
+    """Return the password of the wallet with this `address` from the system's keyring.
 
-    Raises HydraError if it is not there, or that stays locked.
+    Raises:
+        HydraError: The keyring does not have the password, or cannot be unlocked.
     """
     with _system_keyring() as store:
         found = store.get_password(SERVICE, address)

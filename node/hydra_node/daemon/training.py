@@ -48,7 +48,10 @@ from hydra_node.system.sandbox import confinement
 
 PROGRESS_SECONDS = 5.0
 TRAINER_PEER = PeerOptions(relay_limit=0, stranger_limit=STRANGER_UPLOAD_LIMIT * 1e6)
-"""The peer options of a trainer, which relays for nobody and serves strangers slowly, to spare its uplink."""
+"""The networking options of a trainer's node, which keep its upload bandwidth free for exchanging gradients.
+
+The node relays no traffic for other peers, and limits the rate at which it uploads to unknown peers on the internet.
+"""
 
 CHECK_SECONDS = 2.0
 ON_BATTERY = "the computer is on battery power"

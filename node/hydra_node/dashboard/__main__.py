@@ -1,7 +1,7 @@
 """The process of the organizer's dashboard, which a hosted network starts: `python -m hydra_node.dashboard FOLDER`.
 
-It also keeps the owner's node running, which fetches a campaign's submissions and a job's checkpoints. These then go on
-after a restart, although nobody types a command.
+The process also starts the organizer's background node whenever that node has work to do and is not running. A
+campaign's submissions and a job's checkpoints are therefore still fetched after a reboot, without any command.
 """
 
 import contextlib

@@ -38,8 +38,9 @@ class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknow
 
     Attributes:
         needs_host: Whether the action would spend money on a public chain, and is therefore refused there.
-        request_id: A random ID of this one request, so that a repetition finds the job that it has opened and does not
-            open another. `StartJob` reuses the ID of its plan, and thereby gets that plan's data.
+        request_id: A random ID of the user's request. If the action runs again after an interruption, it finds the job
+            that it has already opened by this ID, and does not open another. `StartJob` has the same ID as the
+            `PlanJob` before it, and so uses the data that was prepared for that plan.
     """
 
     needs_host: ClassVar[bool] = True

@@ -107,9 +107,14 @@ def model_inputs(export: Path) -> dict[str, Any]:
 
 
 def describe_choices(status: TaskStatus | None, computers: Sequence[Computer]) -> list[dict[str, Any]]:
-    """Return the JSON of a quick and an overnight version of a planned job, timed for the `computers` that are ready.
+    """Return the JSON of the two versions of a planned training job between which the dashboard lets the user choose.
 
-    The list is empty unless `status` belongs to a task that has finished a plan.
+    The first version takes about an hour. The second is the best that fits into a night, with more epochs or a larger
+    model.
+
+    Args:
+        status: The status of the task that plans the job. If it has no plan yet, the result is an empty list.
+        computers: The network's computers. The times are estimated for those that are ready to train.
     """
     if status is None or "plan" not in status.result:
         return []

@@ -68,7 +68,7 @@ TASK_CHECK_SECONDS = 2.0
 _log = logging.getLogger(__name__)
 
 FIELDS = ("prompts", "reference", "data", "input")
-"""The names of the form fields that take files."""
+"""The names of the fields in the dashboard's forms through which a user can upload files."""
 MAX_FILES = 200_000
 _DISK_SHARE = 3  # a file is stored again when it is imported, and again as samples
 _CHUNK_BYTES = 2**20

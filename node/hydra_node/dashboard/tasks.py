@@ -177,8 +177,8 @@ class TaskRunner:
             uploads: A folder of files, which is moved into the task. Without it, the task keeps the files that it has.
 
         Raises:
-            HydraError: The last task with this name is still running, or a job's plan is not the current one. Only a
-                prediction stops the one before it.
+            HydraError: The last task with this name is still running, unless the action is a `Predict`, which stops
+                that task instead. Or the action is a `StartJob` whose plan has been started or replaced meanwhile.
         """
         task = SavedTask(filesystem.private_directory(self.folder / action.task_name))
         status = task.status()
@@ -223,11 +223,10 @@ class TaskRunner:
         filesystem.remove(task.folder)
 
     def expire(self, campaign: int) -> None:
-        """Delete the job plan and the dataset download that were made from a campaign's data, which has changed.
+        """Delete the results of the tasks that have copied a campaign's data, because that data has changed. Blocking.
 
-        Blocking.
-
-        Call this after an item was dropped, corrected or withdrawn. The tasks then fail with a request to repeat them.
+        Call this after an item was dropped, corrected or withdrawn. It affects a planned job and a dataset download.
+        Their tasks are marked as failed, with a message that asks the user to repeat them.
         """
         for task, action, status in self.tasks().values():
             if action.copied_campaign == campaign and status.state is not TaskState.FAILED:

@@ -32,7 +32,10 @@ MAX_TRAINERS = 200
 MAX_SCORED_JOBS = 50
 MAX_FALSE_STEPS = 20
 MAX_SEGMENTS = 32
-"""The most files of certified steps that are fetched to draw a job's training loss, besides the latest one."""
+"""The most segments that the dashboard downloads to draw a job's training loss, besides the latest one.
+
+A segment is a file with the records of consecutive training steps. Of a job with more, evenly spaced ones are chosen.
+"""
 _PACE_SEGMENTS = 10  # from which the end of training is extrapolated
 _NO_RESULT = SettlementDocument([])
 

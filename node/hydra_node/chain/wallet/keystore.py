@@ -55,7 +55,7 @@ class Kdf(Enum):
 
     STANDARD = ("scrypt", 2**18)
     LIGHT = ("pbkdf2", 1_000)
-    """Fast but easy to brute-force. For development chains only."""
+    """A key derivation that is fast, and so lets an attacker guess passwords quickly. For development chains only."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -57,9 +57,11 @@ class FlagsOf:
         return [*parameters, _FILE] if self.has_file else parameters
 
     def job_file(self, path: Path | None = None) -> JobFile:
-        """Return the reader for the TOML file at `path`, which knows the keys that this command's `--file` may set.
+        """Return a `JobFile`, which reads a command's options from the TOML file that the user has passed with
+        `--file`.
 
-        Without `has_file`, the reader has no keys, and so changes no message.
+        `path` is that file, or None if the user has given none. If the command has no `--file` (`has_file` is false),
+        the result knows no options, and leaves all messages unchanged.
         """
         settable = FlagsOf(self.owner).options() if self.has_file else []
         keys = {each.flag.removeprefix("--"): each for each in settable if each.style.in_file}
@@ -67,7 +69,11 @@ class FlagsOf:
         return JobFile(keys, frozenset(flagless), path)
 
     def given(self, values: Mapping[str, Any]) -> dict[str, Any]:
-        """Parse the texts that Typer has collected, and return the given flags' values by field name.
+        """Parse the command-line flags that the user has typed, and return their values by the names of their fields.
+
+        Args:
+            values: The unparsed value that Typer has collected for each flag, by field name. Flags that the user has
+                not typed are left out of the result.
 
         Raises:
             InvalidOptionError: A value is invalid.

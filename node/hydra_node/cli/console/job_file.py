@@ -72,7 +72,12 @@ class JobFile:
         return values | dict(flags)
 
     def respell_error(self, error: HydraError) -> None:
-        """Edit an error in place, so that it names keys of the job file where the user cannot use a flag."""
+        """Edit an error's message in place, so that it names each option in the way in which the user sets that option.
+
+        Errors write every option as a flag, such as `--max-length`. If the option came from the job's TOML file, or if
+        the command has no such flag, the flag is replaced by the file's key, such as `max-length`. The file's path, or
+        advice on how to set the key, is added where it applies.
+        """
         error.respell({f"--{key}": key for key in self.used | self.flagless})
         text = str(error)
         if any(_names(text, key) for key in self.used):
@@ -81,9 +86,11 @@ class JobFile:
             error.remedy = f"{error.remedy}; {advice}".removeprefix("; ")
 
     def report(self, event: Event, listener: Listener) -> None:
-        """Pass an event to `listener`, with each flag that this command lacks replaced by the key of the job file.
+        """Pass an event to `listener`, after rewriting the options in its message that this command has no flag for.
 
-        The first time that happens, a further note says how to set the key.
+        Messages write every option as a flag, such as `--max-length`. An option that can only be set in the job's TOML
+        file is replaced by its key there, such as `max-length`. The first such message is followed by a note on how to
+        set the key.
         """
         message = respell_flags(event.message, {f"--{key}": key for key in self.flagless})
         listener(structs.replace(event, message=message))

@@ -18,7 +18,9 @@ GroupByOption = Annotated[
 ]
 
 COLUMN_MAPPING = ("label", "text", "image", "parts", "split", "sheet", "encoding", "skip_unlabeled", "skip_unusable")
-"""The fields of `ReadOptions` that only map a file onto columns which a campaign or a trained model has already fixed.
+"""The fields of `ReadOptions` that say how to find rows and columns in a data file, such as which column is the label.
+
+Commands offer just these as flags when a campaign or a trained model already defines what the data must look like.
 """
 
 
@@ -53,10 +55,11 @@ def read_link(argument: str) -> str:
 
 
 def take_link_rpc(context: typer.Context, client: Client) -> str:
-    """Return the `--rpc` URL that the user gave together with a network's link, or "", and undo its effect on `client`.
+    """Return the `--rpc` URL that the user has typed beside a link to join a network, or "" if there is none.
 
-    That URL belongs to the network that is about to be joined, whereas `client` must stay on the current network until
-    then. A saved `rpc` setting is never returned, because it belongs to the current network.
+    Like any connection option, `--rpc` has already been applied to `client`. But the URL belongs to the network that is
+    about to be joined, and `client` must stay on the current network until then. This function therefore also resets
+    the client's `rpc` to the saved setting.
 
     Raises:
         InvalidOptionError: `--deployment` or `--bootstrap` was given too. The link sets both.

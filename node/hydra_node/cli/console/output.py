@@ -153,9 +153,10 @@ class Output(Options):
         Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH).print(table)
 
     def status_fields(self, status: object) -> dict[str, Any]:
-        """Return the attributes of a job's status as a dictionary to print, without its `phase`.
+        """Convert a job's status object to a dictionary of the fields to print.
 
-        For people, the readable `phase` takes the place of the one-word `state`. JSON keeps the `state`.
+        A status says what is happening twice: `state` is one word for programs, and `phase` is a text for people. The
+        result has only the key "state", which holds the word with `--json`, and otherwise the text.
         """
         fields = dict(vars(status))
         phase = fields.pop("phase")

@@ -53,10 +53,11 @@ class Group(TyperGroup):
 
 
 class StrictCommand(BriefHelpCommand):
-    """A command that refuses an option which is given twice with different values. Typer would silently keep the last.
+    """A Typer command that gives helpful errors for repeated and misplaced options.
 
-    If the user types a setting or a key of the job file as a flag, the error says how to set it instead. The context's
-    `obj` is the command's `JobFile`.
+    It refuses an option that is given twice with different values, of which Typer would silently keep the last. If the
+    user types a flag for something that can only be set in the configuration or in a job's TOML file, the error says
+    how to set it. The Click context's `obj` must be the command's `JobFile`, which knows the keys of that file.
     """
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:

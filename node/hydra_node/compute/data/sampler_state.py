@@ -36,9 +36,11 @@ class RetryRange(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Skip(msgspec.Struct, frozen=True, array_like=True):
-    """The sample positions [start, stop) that a job will never train on, and the `reason`.
+    """A range of samples that a job has given up and will not train on, with the `reason`, such as a second failed
+    attempt.
 
-    If a job has more than MAX_LISTED skips, its first one is a summary that spans all of the oldest.
+    The range is [start, stop), in positions of the job's shuffled order of samples. A job lists at most MAX_LISTED such
+    ranges. Beyond that, the oldest are merged into one entry that spans them all.
     """
 
     start: int

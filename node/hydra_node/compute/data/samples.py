@@ -50,7 +50,15 @@ class SampleSource(ABC):
         return self.take(np.arange(len(self)))
 
     def draw(self, sampler: Sampler, ranges: Iterable[tuple[int, int]]) -> Samples:
-        """Return the samples at some `ranges` of positions in a job's shuffled order, each with its key for dropout."""
+        """Return, as one batch, the samples that a job trains on at some positions of its shuffled order.
+
+        Args:
+            sampler: Maps each position to the index of a sample in this source.
+            ranges: The positions, as half-open (start, stop) pairs.
+
+        Returns:
+            The samples, with `keys` set to the seed of each sample's random numbers, such as its dropout masks.
+        """
         parts = [(sampler.indices(start, stop), sampler.keys(start, stop)) for start, stop in ranges]
         indices = np.concatenate([np.zeros(0, np.int64), *(part[0] for part in parts)])
         keys = np.concatenate([np.zeros(0, np.uint64), *(part[1] for part in parts)])

@@ -21,15 +21,17 @@ from hydra_node.compute.optim.optimizers import canonicalize, norm
 def contribution(model: Model, samples: Samples, gradient: Callable[[Samples], Gradient] | None = None) -> Gradient:
     """Compute the gradient that a trainer contributes to a step for its samples, before quantization.
 
+    A gradient with a NaN or an infinity is replaced by zeros. The other trainers would reject it, so a sponsor could
+    otherwise get unpaid work with a model that overflows on purpose.
+
     Args:
         model: Holds the parameters before the step.
         samples: The trainer's samples for this step.
         gradient: Computes the gradient at the model's parameters. Defaults to `model.gradient`.
 
     Returns:
-        A float32 vector of shape (model.size,), the mean loss, and the execution trace. The vector is zero if any
-        element would not be finite: the all-reduce drops such gradients, so a sponsor's program could otherwise have
-        its trainers work unpaid.
+        The float32 gradient of shape (model.size,), the mean loss, and the execution trace, which consists of
+        intermediate values that prove that the computation was done.
     """
     gradient = gradient or model.gradient
     computed = gradient(samples)

@@ -32,7 +32,7 @@ MAX_MICRO_BATCH = 1024
 MAX_BUCKETS = 32
 MAX_LISTED_SAMPLES = 1 << 20
 NO_SEQUENCES = 0
-"""The `length` of the only bucket of a program in which no input has a variable length."""
+"""The sequence length that identifies a job's only micro-batch shape (`Bucket`) if all its inputs have fixed shapes."""
 
 
 class Parameter(Document, frozen=True, kw_only=True):
@@ -184,10 +184,11 @@ class ProgramManifest(Document, frozen=True, kw_only=True):
 
     @property
     def granularity(self) -> int:
-        """The number of samples of which a trainer's batch should be a multiple, so that its micro-batches are full.
+        """The number of samples of which a trainer's batch should be a multiple, so that no micro-batch needs padding
+        rows.
 
-        It is the number of rows of the longest bucket. That is exact for a single bucket. With several, the longest has
-        many rows only if samples often fill them.
+        It is the number of samples in a micro-batch of the longest sequences. If the job has several micro-batch
+        shapes, this is only an approximation, since shorter samples may go into micro-batches of other sizes.
         """
         return self.buckets[-1].rows
 

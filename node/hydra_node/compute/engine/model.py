@@ -20,9 +20,10 @@ from hydra_node.compute.optim.optimizers import Vector, canonicalize
 from hydra_node.errors import HydraError
 
 MAX_THREAD_BYTES = 256 << 20
-"""The most memory that each further thread may add in order to compute whole micro-batches of its own.
+"""The most extra memory that a model may use for each thread after the first, to compute micro-batches in parallel.
 
-The threads share a larger micro-batch instead, whose instructions have enough work for all of them.
+If a micro-batch needs more, all threads work together on one micro-batch at a time. That is efficient too, because such
+a large micro-batch has enough work for all of them.
 """
 MIN_THREAD_OPERATIONS = 1 << 26
 """The fewest multiply-adds for which a micro-batch gets a thread of its own.
@@ -110,9 +111,10 @@ class Model(ABC):
         self.parameters[:] = parameters
 
     def cpu_seconds(self) -> float:
-        """Return the reading of a CPU clock, in seconds per thread.
+        """Return the CPU time used so far, in seconds, divided by the number of threads that the model computes with.
 
-        The difference of two readings is a computation's cost.
+        Only differences are meaningful: call it before and after a computation to measure how long that kept each
+        thread busy.
         """
         if self.threads == 1:
             return time.thread_time()
@@ -223,9 +225,11 @@ def score_samples(model: FlatModel, samples: SampleSource) -> Iterator[Score]:
 
 
 def spare_memory(threads: int, free_bytes: float = math.inf) -> int:
-    """Return the extra bytes that a model may use so that each of its `threads` computes whole micro-batches.
+    """Return the extra bytes that a model may use to compute a different micro-batch in each of its `threads`.
 
-    The result is at most half of `free_bytes`, the memory that is left once the job is loaded.
+    That is faster than all threads working on one micro-batch, but each thread needs its own intermediate results. The
+    result is MAX_THREAD_BYTES for each thread after the first, and at most half of `free_bytes`, the memory that is
+    left once the job is loaded.
     """
     return int(min((threads - 1) * MAX_THREAD_BYTES, free_bytes / 2))
 

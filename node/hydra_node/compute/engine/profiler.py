@@ -45,25 +45,31 @@ class InsufficientMemoryError(HydraError):
 
 
 def state_bytes(spec: EngineSpec, vectors: int = VECTORS) -> int:
-    """Return the bytes of a job's frozen weights, its trainable weights, a gradient, and `vectors` more such vectors.
+    """Return the memory in bytes that a process needs for a job's weights and for all buffers of the same size.
 
-    The default of `vectors` covers the buffers of a process that trains or validates the job.
+    It covers the frozen weights, the trainable weights, their gradient, and `vectors` further float32 buffers as large
+    as the trainable weights, such as the optimizer's state. The default is what a process needs to train or validate
+    the job.
     """
     return spec.frozen_bytes + vector_bytes(spec.parameters, vectors)
 
 
 def vector_bytes(parameters: int, vectors: int = TRAINER_VECTORS) -> int:
-    """Return the bytes of `parameters` float32 weights, their gradient, and `vectors` more vectors of the same size.
+    """Return the memory in bytes for a model's trainable weights, their gradient, and further buffers of the same size.
 
-    The default of `vectors` covers the buffers of a trainer and its sandbox.
+    Args:
+        parameters: The number of trainable parameters, each a float32.
+        vectors: The number of further buffers, such as the optimizer's state. The default is what a trainer needs
+            together with its sandbox, the restricted process in which it computes gradients.
     """
     return 4 * (2 + vectors) * parameters
 
 
 def batch_bytes(samples: int, sample_bytes: int) -> int:
-    """Return the peak memory of a batch of `samples` that take `sample_bytes` each.
+    """Return the peak memory in bytes of a batch with this number of `samples`, which take `sample_bytes` each.
 
-    There are three copies: the dataset's rows, the stacked arrays, and the arrays on the other side of the sandbox.
+    Each sample exists three times: as a row of the dataset, in the batch's stacked arrays, and in the copy of those
+    arrays in the sandbox, the restricted process that computes the gradient.
     """
     return 3 * samples * sample_bytes
 
@@ -81,9 +87,11 @@ def executor_bytes(graphs: Sequence[Graph], encodings: Mapping[str, Encoding], c
 
 
 def working_bytes(program: Program) -> int:
-    """Return the peak memory that a job needs besides its weights and model-sized vectors, without running the job.
+    """Estimate the peak memory in bytes that a job needs for temporary data, without running the job.
 
-    It covers reading the weights' files, a whole step's samples, the parsed graphs and their intermediate results.
+    The result is the larger of two needs: reading a file of weights while the job loads, and holding a whole step's
+    samples, the parsed graphs and their intermediate results while it trains. It excludes the weights, the gradient and
+    the optimizer's state, which `state_bytes` counts.
     """
     spec = program.spec
     # Reading copies the tensors out of their file.
@@ -137,9 +145,9 @@ def build_model_within_memory(
 
 
 PHONE_TAB_BYTES = 700_000_000
-"""The memory that a job for browsers aims to fit in: about a third of a cheap phone's.
+"""The memory in bytes that a browser tab should stay within while it trains: about a third of a cheap phone's memory.
 
-A job gives up speed to meet it.
+A tab that would need more does without its cache of quantized weights, and so computes more slowly.
 """
 MAX_TAB_BYTES = 3 << 30
 """The most memory that a browser tab may use on any device. WebAssembly has addresses of 32 bits."""
@@ -202,15 +210,14 @@ def input_sizes(graphs: Sequence[Graph]) -> dict[str, int]:
 
 
 def measure_throughput(model: Model, samples: SampleSource, cpu_limit: float = 1.0) -> float:
-    """Measure how many samples per second this machine computes gradients for.
+    """Time a job's gradient on random samples, and return how many samples per second this machine can train on.
 
-    Blocks for half a second or a few batches.
-
-    The result is lowered if the sponsor has understated the cost of a graph that other batches than the timed one
-    select.
+    This blocks for about half a second, or for a few batches if those take longer. The job's sponsor states a cost for
+    each shape of micro-batch. If a shape takes far more work for its stated cost than the timed ones do, the result is
+    lowered, so that a sponsor cannot make a job look faster than it is.
 
     Args:
-        model: Runs the job's program.
+        model: Computes the job's gradients.
         samples: The job's training split.
         cpu_limit: The fraction of the time that the model will be allowed to compute.
     """
@@ -267,17 +274,19 @@ def _highest_rate(program: ProgramLayout) -> float:
 
 
 def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:
-    """Return an upper bound on the mean multiply-adds that a job's gradient takes for each sample, running nothing.
+    """Return an upper bound on the mean number of multiply-adds per sample in a job's gradients, without running the
+    job.
 
-    The bound assumes that one trainer computes each step. Timing a few samples would miss rare ones that select a
-    costly graph. The sponsor also states the costs by which micro-batch shapes are selected, and could hide a costly
-    graph in a shape that only some batches select. So every unit of stated cost is charged at the rate of the graph
-    that understates it most. No part of a step costs more than the whole, so the bound for a step also holds for each
-    trainer's part.
+    Timing a few samples would miss rare samples that are very expensive. This function instead splits all samples into
+    steps and micro-batches, as if one trainer computed each step, and adds up the costs that the sponsor has stated for
+    those micro-batches. The sponsor may have understated some costs. So the total is converted to multiply-adds at the
+    highest ratio of real work to stated cost that any shape of micro-batch has.
+
+    No part of a step costs more than the whole step, so the bound for a step also holds for each trainer's part.
 
     Args:
-        program: The job's program, which is untrusted.
-        lengths: The lengths of all samples that the job trains on; zeros if they have no sequences.
+        program: The job's graphs and their description, which are untrusted.
+        lengths: The sequence lengths of all samples that the job trains on; zeros if they have no sequences.
     """
     spec, buckets = program.spec, program.manifest.buckets
     # In the sponsor's order, long samples could share micro-batches that they will not share in training.
@@ -290,11 +299,12 @@ def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:
 
 
 def worst_step_operations(program: ProgramLayout) -> float:
-    """Return an upper bound on the multiply-adds of one step of a job, whichever samples the step has.
+    """Return an upper bound on the multiply-adds of one training step of a job, whichever samples the step has.
 
-    The bound holds for any one trainer's part, and for a whole step that up to `min_trainers` share. It does not depend
-    on the dataset, because the sponsor's seed can put the few costliest samples into one step, and the state in an
-    accusation can select any samples at all.
+    The bound holds for any one trainer's part of a step, and for a whole step that is divided among up to the spec's
+    `min_trainers`. It assumes the costliest possible samples, and not typical ones, because an attacker can choose the
+    samples: a sponsor through the shuffling seed, and somebody who accuses a step of being wrong through the training
+    state from which validators must recompute that step.
     """
     spec = program.spec
     buckets = program.manifest.buckets

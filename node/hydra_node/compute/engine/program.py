@@ -75,7 +75,7 @@ class SizedFile(Protocol):
 
 
 ProgramFile = Path | SizedFile
-"""A file of a program's folder."""
+"""One file of a job's program (its graphs and initial weights): a local path, or a file in a store such as IPFS."""
 
 
 class Graphs(NamedTuple):

@@ -1,9 +1,9 @@
-"""Divide each step's samples among the trainers, by their reported speed and by what each sample costs.
+"""Divide each step's samples among the trainers, by their reported speed and by how much computation each sample takes.
 
-A program's manifest may name a micro-batch shape for each sample, from which its cost is known without fetching it.
-That is only the sponsor's claim, and it only steers which trainer gets which samples. A false claim changes no result.
-It slows the sponsor's own job, and can shift long samples to some trainers, who are paid by the sample, as the trainer
-that plans a step could anyway.
+A job's manifest may list the padded length of each sample, from which the sample's cost is estimated without
+downloading it. The sponsor writes that list, and nobody checks it, because it decides only which trainer gets which
+samples. A false list slows the sponsor's own job. It can also give some trainers longer samples for the same pay per
+sample, but the trainer that plans a step could do that anyway.
 """
 
 from collections.abc import Collection, Mapping
@@ -32,12 +32,12 @@ _COSTLY_PERCENTILE = 97  # most batches have such a sample
 class SampleCosts:
     """The estimated computation that each training sample of a job takes, so that long samples can be spread evenly.
 
-    Create it with `of`. Costs are in the units of `batching.packing`.
+    Create it with `of`. Costs are relative: an average sample costs `UNITS_PER_SAMPLE`.
 
     Attributes:
         units: The training split, with the cost of each sample as the tensor "units".
         sampler: The order in which the job trains on the split.
-        costliest: The cost of the costliest sample of a typical batch, relative to that of an average sample.
+        costliest: How many times the cost of an average sample the costliest sample of a typical batch has.
     """
 
     units: SampleSource
@@ -48,9 +48,10 @@ class SampleCosts:
     def of(cls, program: ProgramLayout) -> Self | None:
         """Estimate the cost of each of a job's samples, or return None if all samples are to count as equally costly.
 
-        The result is None if the manifest does not list the samples' lengths, or if the global batch is large.
-        Assigning by cost gives each sample a range of its own in a step's record, which has room for only so many. In a
-        larger batch, long and short samples even out anyway.
+        The result is None if the job's manifest does not list the samples' lengths, or if a step has more than
+        MAX_PLANNED_RETRIES samples. Samples that are assigned by cost must be listed one by one in the step's record,
+        instead of as a few ranges, and the size of that record is limited. In so large a step, each trainer gets a
+        similar mix of long and short samples anyway.
         """
         spec, manifest = program.spec, program.manifest
         if not manifest.sample_buckets or spec.global_batch > MAX_PLANNED_RETRIES:
@@ -114,10 +115,11 @@ class SamplePlanner:
         return {member: merge_ranges((at, at + 1) for at in positions[owners == member].tolist()) for member in members}
 
     def work(self, ranges: Ranges) -> int:
-        """Return the amount of work in a trainer's batch, which it reports with its timing as `Telemetry.samples`.
+        """Return how much work the samples at the positions `ranges` are, so that a trainer's speed can be computed.
 
-        It is the sum of the samples' costs if those are known. Otherwise it is the number of samples, rounded up to
-        whole micro-batches, since padding takes as long as real samples.
+        A trainer reports this number as `Telemetry.samples`, together with the time that it took. It is the sum of the
+        samples' estimated costs if those are known. Otherwise it is the number of samples, rounded up to whole
+        micro-batches, since padding takes as long as real samples.
         """
         if self._costs is None:
             return int(self._batch.padded(np.array(count_positions(ranges))))

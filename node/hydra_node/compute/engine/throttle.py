@@ -13,14 +13,15 @@ MAX_CREDIT_SECONDS = 1.0  # so that a computation which was held up does not cat
 class Throttle:
     """Computes the pauses that keep a computation within a CPU limit. Create it with `start`.
 
-    Any time without the CPU counts as a pause. A busy machine therefore does not slow a trainer twice, and the throttle
-    of a whole step adds nothing to the pauses that its sandbox has already made.
+    It compares the CPU time that the computation has used with the time that has passed. Any time in which the
+    computation did not run thus counts as a pause, whether other programs had the CPU or another throttle made it
+    sleep.
 
     Attributes:
         limit: The fraction of the time to compute, in (0, 1].
         cpu_clock: Returns the computation's CPU seconds per thread.
         counted: The last reading of `cpu_clock`.
-        resume_at: The `time.perf_counter` at which the computation so far is within the limit.
+        resume_at: The `time.perf_counter` until which the computation must pause to make up for its CPU time so far.
     """
 
     limit: float

@@ -22,7 +22,10 @@ from hydra_node.compute.exact.graph import Array
 CHUNK_QUERIES = 128
 MAX_CHUNKS = 16  # each adds about fifty nodes to every layer
 MAX_KEPT_SCORES = 1 << 24
-"""The most scores of one layer that are kept for the backward pass. It computes a larger number again, by chunks."""
+"""The most attention scores (query-key products) that one layer keeps in memory for the backward pass.
+
+If a layer has more, the backward pass computes them again, for one chunk of queries at a time.
+"""
 
 
 def chunked_attention(  # noqa: PLR0917  # the arguments of torch's function

@@ -77,8 +77,10 @@ class Builder:
     ) -> Value:
         """Add a node that applies `operator` to the `operands`, and return its result of the given `kind` and `shape`.
 
-        `name` and `value` are those of `Node`. An equal earlier node is reused, unless it computes floats from
-        operands.
+        `name` is the name of an input. `value` is the bits of a constant, or the axis of a concatenation.
+
+        If the graph already has an identical node, that node is reused. Floats that are computed from operands are the
+        exception, because keeping them until their next use would take too much memory.
         """
         if 0 in shape:
             return self.constant(0, kind).expand(shape)  # never read, because no element depends on it
@@ -357,9 +359,10 @@ def promote(*operands: Operand, builder: Builder | None = None) -> list[Value]:
 
 
 def elementwise(operator: Operator, kind: ValueKind, *operands: Value) -> Value:
-    """Add a node that applies an elementwise `operator` to broadcast `operands`, and return its result.
+    """Add a node that applies an elementwise `operator` to `operands`, with broadcasting, and return its result.
 
-    The result is stored in the memory order of the operand that is broadcast least, so that it can be read in order.
+    `kind` says whether the result holds booleans, integers or floats. The result's axes lie in memory in the same order
+    as those of the operand with the fewest broadcast axes, so that the node reads that operand sequentially.
     """
     shape = np.broadcast_shapes(*(operand.shape for operand in operands))
     expanded = [operand.expand(shape) for operand in operands]

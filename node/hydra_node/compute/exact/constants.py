@@ -6,14 +6,21 @@ Each is rounded to float32 where it is used.
 import math
 
 BLOCK = 64
-"""The number of consecutive terms that a sum combines first, and that share one scale in a matrix product."""
+"""The number of consecutive elements that exact arithmetic treats as one block.
+
+A sum first adds the terms within each block, and then the blocks' totals. A matrix product rounds each block of a row
+to integers with one common scale.
+"""
 LEVELS = 2047
 """The largest magnitude of the integers to which a matrix product rounds its operands (12 bits with the sign).
 
 It fits int16, and float16 and TF32 hold every integer up to it.
 """
 MIN_PEAK = float.fromhex("0x1p-100")
-"""The smallest peak magnitude by which a block of a matrix is scaled for quantization, to keep the factor finite."""
+"""The lower limit on the largest magnitude in a block of a matrix row, when that block is rounded to integers.
+
+The block is multiplied by LEVELS divided by that magnitude. The limit keeps this factor finite for a block of zeros.
+"""
 
 EXP_MIN = -87.0
 """The argument below which `exp` returns zero, rather than a subnormal number."""
@@ -26,20 +33,23 @@ LN2 = (0.693359375, -0.00021219444005469057)
 The first part has so few bits that its product with an exponent is exact (Cody and Waite 1980).
 """
 EXP_SERIES = tuple(1 / math.factorial(power) for power in range(6, -1, -1))
-"""The Taylor series of e^r, highest power first."""
+"""The coefficients of the Taylor polynomial with which `exp` approximates e^r for a small r, highest power first."""
 
 MIN_NORMAL = float.fromhex("0x1p-126")
 SUBNORMAL_SHIFT = 24
 """The power of two by which `log` first multiplies a subnormal number, to make it a normal one."""
 SQRT_HALF_BITS = 0x3F3504F3
 LOG_SERIES = tuple(2 / power for power in range(9, 0, -2))
-"""The series of ln((1 + z) / (1 - z)) / z in z^2, highest power first."""
+"""The coefficients of the polynomial P with which `log` approximates ln((1 + z) / (1 - z)) as z * P(z^2).
+
+The highest power comes first.
+"""
 
 INVERSE_PI = 0.3183098861837907
 PI = (3.140625, 0.0009670257568359375, 6.278329573009662e-07)
 """Pi as the sum of three floats, with which `sin` and `cos` subtract multiples of pi without losing precision."""
 SIN_SERIES = tuple((-1) ** (power // 2) / math.factorial(power) for power in range(11, 0, -2))
-"""The Taylor series of sin(r) / r in r^2, highest power first."""
+"""The coefficients of the Taylor polynomial P that approximates sin(r) as r * P(r^2), highest power first."""
 MAX_ANGLE = 1.625
 """The limit to which `sin` and `cos` clamp an angle after subtracting the nearest multiple of pi.
 

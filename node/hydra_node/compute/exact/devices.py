@@ -58,12 +58,14 @@ def require(requested: str) -> None:
 
 
 def require_present(requested: str) -> None:
-    """Check that a device such as "cpu" or "opencl:0" exists on this machine, in addition to the checks of `require`.
+    """Check that a device such as "cpu" or "opencl:0" exists on this machine, and that the CPU passes its self-test.
 
-    For an OpenCL device, this loads the drivers into this process.
+    Unlike `require`, which makes all the other checks, this loads the OpenCL drivers into this process to look for an
+    OpenCL device.
 
     Raises:
         DeviceError: There is no such device.
+        HydraError: The name is invalid, a library is missing, or the CPU's arithmetic is wrong.
     """
     require(requested)
     if requested not in (CPU, REFERENCE):

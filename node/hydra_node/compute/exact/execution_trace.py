@@ -1,9 +1,11 @@
-"""The execution trace: a few numbers that only someone who has run a gradient graph can know.
+"""The execution trace: a few numbers that prove that a trainer has computed its gradient, and has not copied it.
 
-A parameter's gradient is a sum over the samples. The terms are never sent, and the sums do not reveal them.
-The trace holds the total magnitude of those terms at several places, from the loss to the end of the backward pass. One
-place would not do: a new LoRA adapter passes zeros back, and the terms of an embedding are visible in its gradient if
-no token occurs twice.
+A parameter's gradient is a sum of many terms. Trainers send only the sums, from which the terms cannot be recovered.
+Each number of the trace is the sum of the absolute values of such terms, at one point between the loss and the end of
+the backward pass.
+
+Several points are needed, because the number at a single point may be easy to guess. Behind a new LoRA adapter, all
+terms are zero. And an embedding's gradient shows its terms directly if no token occurs twice.
 """
 
 from msgspec.structs import replace

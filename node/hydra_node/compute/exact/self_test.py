@@ -42,7 +42,12 @@ class KnownResult(msgspec.Struct, omit_defaults=True):
     encodings: dict[str, Encoding] = {}
 
     def decode(self) -> tuple[Graph, dict[str, Array], dict[str, Frozen]]:
-        """Return the test's graph, all of its input arrays, and the 16-bit weights that replace some of them."""
+        """Decode this case of the arithmetic self-test, so that it can be run.
+
+        Returns:
+            The graph, all of its input arrays by name, and 16-bit versions of the inputs that `encodings` names. An
+            executor is given the 16-bit versions as its frozen weights, to test how it reads them.
+        """
         graph = Graph.from_bytes(bytes(self.graph))
         inputs = {
             name: np.frombuffer(base64.b64decode(self.inputs[name]), dtype.value).reshape(shape)

@@ -156,7 +156,10 @@ class Symbolic(Tensor):
 
     @staticmethod
     def of(cell: _Cell) -> Symbolic:
-        """Return a torch tensor without data that stands for the graph value in `cell`, with the same shape."""
+        """Return a torch tensor without data that stands for a value of the graph, and has that value's shape and type.
+
+        `cell` is a mutable holder of the value, whose content an in-place operator on the tensor replaces.
+        """
         value = cell.read()
         tensor: Symbolic = Tensor._make_wrapper_subclass(Symbolic, value.shape, dtype=_DTYPES[value.kind])
         tensor.cell = cell

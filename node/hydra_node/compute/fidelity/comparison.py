@@ -1,13 +1,14 @@
-"""Compare gradients with plain torch, and tell rounding from a different function.
+"""Check that a traced graph computes the same gradient as plain torch, apart from rounding errors.
 
-The distance between an exact gradient and torch's cannot tell them apart: rounding to 12 bits moves some models'
-gradients by half, and a wrong loss may move them by a thousandth. Two equations are therefore tested in float32:
+A fixed tolerance cannot decide that. Exact arithmetic rounds the operands of matrix products to 12 bits, which changes
+some correct gradients by 50%, whereas a wrong loss may change a gradient by only 0.1%. So the graphs are run in
+ordinary float32 instead, and two equations are tested:
 
     the graphs on the micro-batches  =  torch on the micro-batches  =  torch on all their samples as one batch
 
-The first fails if the trace missed something, and the second if a sample's loss depends on its batch. What float32
-itself can explain is measured for each tensor, by disturbing torch's operands in their last bits (Monte Carlo
-arithmetic; Parker 1997).
+The first equation fails if tracing missed something, and the second if a sample's loss depends on its batch. The
+difference that float32 rounding can explain is measured for each tensor, by disturbing torch's operands in their last
+bits (Monte Carlo arithmetic; Parker 1997).
 """
 
 import contextlib
@@ -88,9 +89,9 @@ class Difference(NamedTuple):
 def compare_with_torch(module: nn.Module, loss: tracing.Loss, graphs: Sequence[Graph]) -> Iterator["Comparison"]:
     """Yield a `Comparison`, which checks a module's traced gradient `graphs` against plain torch.
 
-    Restore the module on exit.
-
-    The module is not restored between the runs inside the block, so that state which it carries over shows.
+    Running the module may change it, as by updating a counter or a cache. Such changes are undone when the `with` block
+    ends, but not between the runs inside it, so that the comparison detects a module whose results depend on earlier
+    calls.
     """
     weights, _ = tracing.state_arrays(module)
     is_random = any("key" in graph.inputs for graph in graphs)

@@ -45,9 +45,10 @@ def graph_precision(draws: Draws | None, noise: float = 0.0) -> Iterator[None]:
     torch's generator is restored afterwards.
 
     Args:
-        draws: Replaces torch's random numbers. None for a model that draws none.
-        noise: The largest relative error to add to each operand of a product or a sum, which measures how sensitive a
-            model is to rounding. The errors are the same in every run, and have the opposite sign if this number has.
+        draws: The source of the random numbers that replace torch's own. None for a model that uses none.
+        noise: The largest relative error to add to each operand of a matrix product or a sum, with which a caller
+            measures how sensitive a model is to rounding. The errors are the same in every run, and a negative `noise`
+            reverses their signs.
     """
     with LOCK, torch.random.fork_rng(devices=[]), contextlib.ExitStack() as stack:
         torch.default_generator.manual_seed(0)  # the number of the first random draw, as in a trace

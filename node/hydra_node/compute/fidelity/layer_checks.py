@@ -1,10 +1,12 @@
 """Refuse two kinds of model that exact training would silently train wrongly, although their gradients match torch's.
 
-Batch normalization trains with frozen statistics, which only a pretrained layer has. A comparison cannot find an
-untrained layer, because torch in eval mode computes the same useless gradient.
+The first kind has a batch normalization layer that is not pretrained. Exact training never updates the layer's running
+statistics, so the layer would not normalize. Comparing gradients does not reveal that, because torch in eval mode
+computes the same useless gradient.
 
-Hooks on a parameter's gradient expect the gradient of a whole batch, and cannot be part of a graph. A comparison cannot
-find them, because a copy of a parameter has no hooks, and `torch.autograd.grad` does not run all of them.
+The second kind has a hook on a parameter's gradient. Such a hook expects the gradient of a whole batch, and cannot be
+part of a graph. Comparing gradients does not reveal that either: the comparison uses copies of the parameters, which
+have no hooks, and `torch.autograd.grad`, which skips some hooks.
 """
 
 from collections.abc import Iterable

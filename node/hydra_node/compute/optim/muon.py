@@ -43,10 +43,11 @@ def select_matrices(shapes: Mapping[str, tuple[int, ...]]) -> list[str]:
 
 
 def rate_factor(name: str) -> float:
-    """Return the factor by which Muon multiplies the learning rate for the LoRA matrix `name`: 3 for A, else 1.
+    """Return the factor by which Muon multiplies the learning rate of the parameter `name`: 3 for LoRA's A, else 1.
 
-    An adapter computes `B @ A`, where `A` starts at random and `B` at zero. `B` can only use the few directions of the
-    input that `A` passes on, and at an equal rate, `A` would still be mostly random after some dozens of steps.
+    A LoRA adapter computes `B @ A`, where the matrix `A` starts at random and `B` at zero. `B` sees only the few
+    directions of the input that `A` passes on, so `A` must learn quickly. With the same learning rate as `B`, it would
+    still be mostly random after some dozens of steps.
     """
     return _DOWN_PROJECTION_FACTOR if _DOWN_PROJECTION_NAME in name else 1.0
 

@@ -24,7 +24,7 @@ class _Reduction(enum.IntEnum):
 def requested(gradients: Sequence[Value], mask: Sequence[bool]) -> Gradients:
     """Return the `gradients` of a backward operator, with None for each that autograd's `mask` does not ask for.
 
-    The nodes of those gradients never reach the graph.
+    The unwanted gradients cost no computation, because a finished graph omits the nodes that no output needs.
     """
     return tuple(gradient if wanted else None for gradient, wanted in zip(gradients, mask, strict=True))
 

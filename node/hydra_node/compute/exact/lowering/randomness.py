@@ -24,11 +24,14 @@ def _mix(bits: Value) -> Value:
 
 
 class KeyedRandom:
-    """Translates torch's random operators during one trace, into hashes of the graph's input "key".
+    """Translates torch's random operators, such as dropout, into graph nodes that give the same numbers on every
+    machine.
 
-    `samples` is the size of the batch. The draws are numbered, and the seed of torch's generator holds the next number.
-    Code that rewinds the generator, as activation checkpointing does for the backward pass, therefore gets the same
-    draws again.
+    The numbers are hashes of the graph's input "key", which holds one seed for each of the batch's `samples`, and of a
+    counter of the random operators so far. Use one instance for tracing one model.
+
+    The counter is stored as the seed of torch's global generator. Code that saves and restores that generator, as
+    activation checkpointing does for the backward pass, therefore gets the same random numbers again.
     """
 
     def __init__(self, builder: Builder, samples: int) -> None:

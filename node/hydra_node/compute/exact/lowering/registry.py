@@ -7,13 +7,17 @@ Lowering = Callable[..., Any]
 _Function = TypeVar("_Function", bound=Lowering)
 
 OPERATORS: dict[str, Lowering] = {}
-"""The lowering of each torch operator that computes new tensors from tensors, by its ATen name."""
+"""The functions that translate torch operators into graph nodes, by ATen name, except for `VIEWS` and `FACTORIES`."""
 VIEWS: dict[str, Lowering] = {}
-"""The lowering of each torch operator whose result shares its elements with its first argument, by its ATen name."""
-FACTORIES: dict[str, Lowering] = {}
-"""The lowering of each torch operator that creates a tensor from no other, such as `zeros`, by its ATen name.
+"""The functions that translate torch's view operators, such as `transpose`, into graph values, by ATen name.
 
-These functions first receive the `Builder`, and the requested `ValueKind` or None.
+The result of such an operator shares its elements with its first argument.
+"""
+FACTORIES: dict[str, Lowering] = {}
+"""The functions that translate torch's tensor-creating operators, such as `zeros`, into graph nodes, by ATen name.
+
+Before the operator's own arguments, each function receives the graph's `Builder`, and the requested element type as a
+`ValueKind` or None.
 """
 
 

@@ -209,7 +209,10 @@ def _max_pool_backward(count: int, gradient: Value, images: Value, *settings: An
 
 
 Taps = list[list[tuple[int, float]]]
-"""The weights of a resampling along one axis: for each output position, the inputs that it reads, with weights."""
+"""A table for resizing an image along one axis: for each output position, a list of (input position, weight).
+
+The output at that position is the weighted sum of those inputs.
+"""
 
 
 def _tables(builder: Builder, taps: Taps, rank: int) -> tuple[Value, Value]:

@@ -46,9 +46,12 @@ _SCATTER_ITEMS = 1 << 12  # each scans the whole index, so more of them than run
 BUILD_OPTIONS = "-cl-fp32-correctly-rounded-divide-sqrt -w"
 SIDE = 8
 GROUP = SIDE * SIDE
-"""The number of work items in a work group. It is small enough for the registers and the local memory of any GPU."""
+"""The number of parallel threads (OpenCL work items) in each work group that runs a kernel.
+
+It is small enough for the registers and the local memory of any GPU.
+"""
 MICRO = 4
-"""The side of the square of results that one OpenCL work item computes in a matrix product."""
+"""The number of rows, and of columns, of a matrix product's result that one GPU thread (OpenCL work item) computes."""
 RANGE = OPCODES[Operator.RANGE, DType.INT]
 
 _F, _I = DType.FLOAT, DType.INT
@@ -211,7 +214,13 @@ class KernelLaunch(NamedTuple):
 
 @dataclass(frozen=True)
 class Schedule:
-    """A graph for a GPU: its kernel `launches` in order, their `table` of uint32 arguments, and their buffers."""
+    """All that a GPU needs to run one graph, as `render` returns it.
+
+    Attributes:
+        launches: The calls of OpenCL kernels, in the order of execution.
+        table: The uint32 arguments of all those calls, such as offsets, sizes and strides, in one array.
+        layout: The buffers that the executor must supply.
+    """
 
     launches: Sequence[KernelLaunch]
     table: Array
