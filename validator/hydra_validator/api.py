@@ -35,7 +35,7 @@ class ValidatorOptions(Options):
     stake: Amount = ""
     """Top up the validator stake to this amount first."""
     appeal_budget: Amount = ""
-    """The most to lose on appeals in 30 days. Default: half of the stake, and one appeal."""
+    """The most to lose on appeals in 30 days. Default: half of the stake, plus the cost of one appeal."""
     max_bond: Amount = ""
     """The most to risk on one accusation. Jobs that ask more are declined. Default: a quarter of the stake."""
     hourly_fee: Amount = ""

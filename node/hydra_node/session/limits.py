@@ -12,7 +12,10 @@ from msgspec import Meta
 from hydra_node.system.options import NO_FLAG, Options
 
 MEMORY_SHARE = 0.75
-"""A trainer's default share of the memory. A job is planned for two thirds of the smallest machine that it names."""
+"""The fraction of the computer's memory that a trainer may use unless its owner sets `memory_limit`.
+
+Sponsors size a job for two thirds of a machine's memory, so this default leaves some room to spare.
+"""
 STRANGER_UPLOAD_LIMIT = 0.1  # MB/s for all strangers together, which is a sixth of a slow home uplink
 VOLUNTEER_BUSY_LIMIT = 0.25  # as in BOINC
 
@@ -79,7 +82,7 @@ class Limits(Options):
     relay_limit: Annotated[float, Meta(ge=0), NO_FLAG] = 2.0
     """Maximum rate in MB/s at which `volunteer start --no-train` relays for peers, from its next start. Default: 2."""
     disk_limit: Annotated[float | None, Meta(gt=0, le=10**9), NO_FLAG] = None
-    """Disk quota of each wallet's node in GB. Default: none, but a trainer leaves half of the free space."""
+    """Disk quota of each wallet's node in GB. Default: no quota, but a trainer uses at most half of the free space."""
 
     @classmethod
     def for_volunteer(cls) -> Self:

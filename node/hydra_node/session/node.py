@@ -303,9 +303,14 @@ class WalletNode:
                 await finished.wait()
 
     def hand_over(self, report: Listener, job: int, submission: int | None = None) -> None:
-        """Make sure that the background daemon runs, so that a command can exit and leave a job's remaining work to it.
+        """Start the background daemon unless it is running, so that a command can exit and leave a job's work to it.
 
-        `report` gets a notice about that for `job` and `submission`. Blocking.
+        This blocks until the daemon runs.
+
+        Args:
+            report: Receives a notice that tells the user about the daemon.
+            job: The ID of the job that the notice concerns.
+            submission: The ID of the submission that the notice concerns, if any.
         """
         record = self.session.daemon.ensure_running(self.session)
         does = "serves your jobs" + (" and claims your rewards" if record.unlocked else ", but cannot claim")

@@ -17,7 +17,7 @@ from hydra_node.system.processes import WAKE_SECONDS, allow_many_open_files
 
 T = TypeVar("T")
 Work = Callable[[Listener], Coroutine[Any, Any, T]]
-"""Returns a coroutine that reports its events to the given listener."""
+"""The type of the work that an `Operation` runs: an async function whose argument is a callback for its events."""
 
 KEPT_EVENTS = 10_000  # a trainer may run for months, whether or not anybody watches
 _THREAD_GRACE_SECONDS = 1.0

@@ -28,24 +28,32 @@ if TYPE_CHECKING:
 WATCH_SECONDS = 60.0
 
 StartGuest = Callable[[], AbstractAsyncContextManager["Host"]]
-"""Starts a peer with a temporary key, since a node cannot connect to its own."""
+"""The type of a function that returns a context manager which runs a temporary peer with a new key.
+
+A node uses such a peer to look for another machine with its key, because no peer can connect to its own key.
+"""
 
 
 class WalletInUseError(HydraError):
-    """Another node runs with the peer key of this wallet."""
+    """Another machine already runs a trainer, validator or gateway for this wallet, under the same peer key."""
 
 
 def wallet_identity(client: ChainClient) -> Identity:
-    """Return the peer key that the client's wallet binds on chain. It is the same on every machine."""
+    """Return the key with which a wallet's trainer, validator or gateway identifies itself to other peers.
+
+    The contracts record this peer key for the wallet. It is derived from the wallet of `client`, so it is the same on
+    every machine.
+    """
     from hydra_node.p2p.identity import Identity
 
     return Identity.from_seed(client.derive_secret("peer-key"))
 
 
 def local_identity(client: ChainClient, folder: Path) -> Identity:
-    """Return a peer key for a node that the chain does not name, such as a sponsor's.
+    """Return the key with which a node identifies itself to other peers if its role registers no key on chain.
 
-    It differs between machines and data directories, even copied ones, so any number of them can run at once.
+    A sponsor's node is an example. The key is derived from the wallet of `client`, the machine's name and the path of
+    the data directory `folder`. Several nodes of one wallet can therefore run at once, even from copied directories.
     """
     from hydra_node.p2p.identity import Identity
 
@@ -80,8 +88,13 @@ async def require_unused(guest: Host, peer_id: PeerId, known: Sequence[PeerAddre
 async def watch(host: Host, start_guest: StartGuest) -> NoReturn:
     """Check every minute whether another machine uses the peer key of `host`, and raise WalletInUseError if one does.
 
-    That happens when a laptop wakes up after a second machine has taken over. Only the node whose address record has
-    been replaced notices, so one of the two goes on.
+    That happens when a laptop wakes up after a second machine has taken over its wallet. Each node publishes its
+    addresses under the key, and the newer record replaces the older. Only the node whose record was replaced raises the
+    error, so the other keeps running.
+
+    Args:
+        host: This machine's running peer.
+        start_guest: Starts a temporary peer with another key, which tests whether the other machine answers.
     """
     while True:
         await asyncio.sleep(WATCH_SECONDS)

@@ -23,9 +23,9 @@ from hydra_node.system import filesystem, terminal
 
 
 class Rank(IntEnum):
-    """A process's priority for running the peer of a shared data directory.
+    """A process's priority for running the peer-to-peer node of a data directory that several processes share.
 
-    It hands the peer over to any higher rank.
+    Only one process can run the node at a time. That process gives the node up when one with a higher rank starts.
     """
 
     COMMAND = 0

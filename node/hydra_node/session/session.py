@@ -49,7 +49,8 @@ class NoNetworkError(HydraError):
 class Daemon(Protocol):
     """The interface to the background process that serves a wallet's jobs, which `daemon.background` implements.
 
-    The roles use it through this protocol. They cannot import that module, because it imports them.
+    The code for sponsors, contributors and trainers uses this protocol. It cannot import `daemon.background` directly,
+    because that module imports it in turn.
     """
 
     def ensure_running(self, session: "Session") -> ProcessRecord:
@@ -177,9 +178,10 @@ class Session:
         return self.wallet_file.address if self.host_key is None else self.unlock().for_host(self.host_key).address
 
     def wallet_names(self, keystores: Sequence[Path] = ()) -> dict[str, str]:
-        """Return the names of this machine's wallets, by their address on this network.
+        """Return a mapping from chain address to name for the wallets on this machine.
 
-        On a public chain, these are the wallets in `keystores`, by default the session's.
+        On a hosted network, it lists this machine's member keys for that network. On any other network, it lists the
+        wallets in the directories `keystores`, or in the session's keystore directory if none is given.
         """
         if self.host_key is not None:
             keys = self.member_keys(self.host_key)
@@ -242,7 +244,10 @@ class Session:
 
     @property
     def joined_network(self) -> str | None:
-        """A directory name that is unique to the current network, or None unless that network was joined by a link."""
+        """A label that identifies the current network and can serve as a directory name.
+
+        It is None unless the network is a hosted one or the user has joined it by a link.
+        """
         if self.host_key is not None:
             return hosted_url.label_of(self.host_key)
         file = self.config.deployment
@@ -268,7 +273,7 @@ class Session:
 
     @property
     def accounts_folder(self) -> Path:
-        """The directory of the transaction outboxes and event stores."""
+        """The directory in which chain connections keep their pending transactions and fetched contract events."""
         return self.config.home / "accounts"
 
     @property
@@ -394,9 +399,10 @@ class Session:
         """Start asynchronous work in a thread of its own, and return a handle on it.
 
         Args:
-            work: Is given a function to report events to, and returns a coroutine.
-            daemon: The work's connection to the chain, if that waits out outages. Once the work stops, it gives up
-                within seconds.
+            work: An async function whose argument is a callback for reporting events.
+            daemon: The chain connection that the work uses, if it was opened with `connect(daemon=True)`. Such a
+                connection retries forever during an outage. Once the work is canceled or has ended, it retries for only
+                a few seconds, so that it cannot block the exit.
         """
 
         def shorten_retry_timeout() -> None:

@@ -58,7 +58,9 @@ class LossObserver(TorchFunctionMode):
         self.losses.append(_Loss(total if reduction == "mean" else None, is_uneven=total != target.numel()))
 
     def weight(self, samples: int) -> float:
-        """Return what the observed loss is a mean over, such as the number of tokens, or `samples` if none was a mean.
+        """Return the denominator of the observed mean loss, such as the number of tokens in the micro-batch.
+
+        If no cross-entropy loss that takes a mean was observed, the result is `samples`, the size of the micro-batch.
 
         Raises:
             UnsupportedLoopError: Labels are masked or weighted, and the losses have no single denominator.

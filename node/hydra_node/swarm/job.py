@@ -64,7 +64,8 @@ class SwarmJob:
     def secret(self) -> bytes:
         """The 32 bytes by which the members of this run recognize each other, derived from its name and invitation.
 
-        A value derived from them is public, so scrypt makes guessing the invitation expensive.
+        Strangers can see a hash of the secret, and could test guesses of the invitation against it. The secret is
+        therefore derived with scrypt, which makes each guess expensive.
         """
         salt = f"hydra-loop/{self.name}".encode()
         return hashlib.scrypt((self.invitation or "").encode(), salt=salt, n=2**14, r=8, p=1, dklen=32)

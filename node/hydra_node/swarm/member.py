@@ -31,13 +31,16 @@ from hydra_node.system import allocator
 
 
 class Accumulator:
-    """Accumulates the gradients of the micro-batches in this member's share of one step, into one flat vector.
+    """Adds up the gradients of the micro-batches that this member computes in one step, into one flat vector.
 
-    `positions` identifies the samples of that share.
+    Args:
+        model: The model whose gradients are collected.
+        positions: The samples that this member must compute, by their position in the order of training.
+        micro_batch_size: The most samples in one micro-batch.
 
     Attributes:
-        micro_batches: The positions that remain, in the order and the groups in which they must be added.
-        vector: The input to the all-reduce, complete once `is_done`.
+        micro_batches: The sample positions of each micro-batch that is still to be added, the next one first.
+        vector: This member's input to the all-reduce. It is complete once `is_done`.
     """
 
     def __init__(self, model: LoopModel, positions: Indices, micro_batch_size: int) -> None:

@@ -55,9 +55,10 @@ class LocalBatch:
         self._started_at = time.perf_counter()
 
     def submit(self, vector: Vector, *, declined: bool = False) -> None:
-        """Hand the batch's gradient `vector` to the all-reduce, unless that already has one or has stopped waiting.
+        """Hand the gradient `vector` that was computed for this batch to the all-reduce.
 
-        A `declined` batch counts as zero samples, so that other members compute them instead.
+        The call does nothing if a gradient was already submitted, or if the all-reduce no longer waits for one. With
+        `declined`, the member reports that it has computed no samples, so that other members compute them instead.
         """
         samples = 0 if declined else len(self.positions)
         if not self.future.done() and self.future.set_running_or_notify_cancel():
@@ -66,14 +67,23 @@ class LocalBatch:
 
 
 class LoopWorkload:
-    """Connects a user's training loop to the all-reduce, by implementing `Workload` for the `model` of the peer `me`.
+    """Connects a user's training loop to the all-reduce, by implementing the all-reduce's `Workload` interface.
 
-    The training thread calls `next_local_batch`, and thereby also runs all calls that touch the model.
+    The all-reduce calls this class from its own thread. Work that touches the model is queued, and the user's training
+    thread runs it while it waits in `next_local_batch`.
 
-    Step 0 of the log broadcasts the parameters of the earliest of the `senders` that is a member, unless the codec is
-    lossy. If a later step lacks a member's share, its result is held back and the next step supplies the rest, so that
-    every optimizer step has its whole global batch. Torch's optimizers may round differently on each machine, so
-    `digest` is a hash chain over the initial state and the results.
+    Unless the codec is lossy, the first all-reduce copies one member's initial parameters to all others. If a later
+    all-reduce lacks a member's samples, its result is kept and the next one supplies the missing samples, so that every
+    optimizer step has its whole global batch.
+
+    Args:
+        model: The parameters and optimizers of the user's loop.
+        me: This member's peer ID.
+        senders: The peer IDs of the members whose initial parameters to copy, in order of preference.
+
+    Attributes:
+        digest: A hash chain over the initial state and the all-reduces' results, which members compare. It is no hash
+            of the weights, because torch's optimizers may round differently on each machine.
     """
 
     def __init__(self, model: LoopModel, me: str, senders: Sequence[str] = ()) -> None:
@@ -134,7 +144,11 @@ class LoopWorkload:
 
     @property
     def constraints(self) -> StepConstraints:
-        """The size that the next averaged vector must have, and how many extra all-reduces missed samples have cost."""
+        """The requirements against which members check the plan for the next all-reduce.
+
+        They give the length of the averaged vector, and the number of additional all-reduces that were needed so far to
+        make up for samples that a member did not deliver.
+        """
         return StepConstraints(self._model.layout.size, extra_steps=max(0, self.step - 1 - self._applied_batches))
 
     def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:

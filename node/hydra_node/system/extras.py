@@ -16,7 +16,7 @@ from hydra_node.errors import HydraError
 class Extra(StrEnum):
     """A group of optional dependencies in pyproject.toml, as in `pip install ".[sponsor]"`.
 
-    Where several provide a missing library, the first is suggested.
+    If a missing library belongs to several groups, the error message suggests the group that is listed first here.
     """
 
     AUDIO = auto()

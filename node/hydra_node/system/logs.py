@@ -14,7 +14,11 @@ from typing import TextIO
 Value = int | str | None
 _CONTEXT: ContextVar[Mapping[str, Value | Callable[[], Value]]] = ContextVar("context", default=MappingProxyType({}))
 MAX_REFUSALS_PER_HOUR = 10
-"""The most warnings in an hour about one kind of refused input, and the most tracebacks of one kind."""
+"""The hourly limit on log messages that another party can provoke, so that nobody can flood the log.
+
+It applies separately to the warnings of each `log_refusal` template, and to each logger's tracebacks of each type of
+exception.
+"""
 _MAX_REFUSAL_TEXT = 500
 
 

@@ -9,4 +9,4 @@ USABLE_SHARE = 0.85
 Firmware, graphics and the kernel keep the rest.
 """
 MEMORY_SHARE = 2 / 3
-"""The fraction of the memory that a machine reports which a job's computations may use."""
+"""The fraction of a machine's memory, as the operating system reports it, that the computations of jobs may use."""

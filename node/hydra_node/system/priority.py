@@ -10,9 +10,9 @@ from pathlib import Path
 import psutil
 
 NICENESS = 10
-"""The nice value for background work, which yields nine tenths of a contested core.
+"""The Unix nice value for background work. A program of normal priority on the same core gets 90% of that core.
 
-At 19, a trainer could no longer answer its peers, or leave them in order.
+At the lowest priority, 19, a trainer on a busy machine could no longer answer its peers or leave a job cleanly.
 """
 _MACOS_THROTTLE_DISK = (0, 0, 3)  # IOPOL_TYPE_DISK, IOPOL_SCOPE_PROCESS, IOPOL_THROTTLE
 

@@ -93,8 +93,8 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 def count_json_values(data: bytes) -> int:
     """Return an upper bound on the number of values in JSON text, so that a costly document can be refused unparsed.
 
-    Commas and brackets inside strings count too. No other thread runs while a parser builds values, and each value
-    takes many times its size in memory.
+    Parsing many values is costly because the parser blocks all other threads, and because each value takes many times
+    more memory than its text. The bound counts commas and opening brackets, including those inside strings.
     """
     return sum(data.count(separator) for separator in (b",", b"[", b"{"))
 

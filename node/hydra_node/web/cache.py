@@ -19,7 +19,10 @@ RETRY_DELAY = 15.0
 MAX_ENTRIES = 256
 MAX_PENDING = 64
 ENTRY_BYTES = 2 * 2**20
-"""A cached value with an `nbytes` attribute takes one more of the cache's entries for each multiple of this size."""
+"""The size by which large values count against a `DocumentCache`'s limit on its number of entries.
+
+A value with an `nbytes` attribute counts as `1 + nbytes // ENTRY_BYTES` entries, and any other value as one.
+"""
 WORKERS = 4
 T = TypeVar("T")
 log = logging.getLogger(__name__)

@@ -34,7 +34,10 @@ T = TypeVar("T")
 
 MAX_CONNECTIONS = 2048
 BACKLOG = 2048
-"""How many connections may wait to be accepted. A further one loses its first packets, and may be closed as idle."""
+"""How many new TCP connections the operating system may queue until the server accepts them.
+
+The system drops the first packets of any further connection, which may delay it until the server closes it as idle.
+"""
 ACCEPT_BURST = 32
 """The most connections accepted in one iteration of the event loop. With only one, a busy server would fall behind."""
 MAX_REQUESTS = 2 * MAX_CONNECTIONS
@@ -48,7 +51,10 @@ MAX_BODY_BYTES = 4096
 """The largest body that `request.read()` returns. A handler that takes more reads `request.content` with its own limit.
 """
 MAX_HEAD_BYTES = 32 << 10
-"""The most bytes that a client may send in a row without completing a request's headers or adding to its body."""
+"""The limit in bytes on an HTTP request's headers. A client that exceeds it is disconnected.
+
+It counts the bytes received since the client last completed a request's headers or added to a request's body.
+"""
 IDLE_SECONDS = 20.0
 """How long a client may take for a TLS handshake, for a request's headers, or for a small JSON body."""
 UNCOUNTED = "uncounted"

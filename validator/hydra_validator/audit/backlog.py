@@ -75,9 +75,10 @@ class ReplaySampler:
 
     Attributes:
         spec: The job's spec, whose `audit_rate` is the share of whole steps that the committee recomputes.
-        terms: The job's stake and pay per sample, from which the chance for a single gradient follows.
+        terms: The job's stake and pay per sample, which determine the chance that a single gradient is chosen.
         tickets_share: This validator's share of the committee's votes, from 0 to 1.
-        secret: Determines all draws. A false step thus gets no second chance by crashing its replay or the validator.
+        secret: The key from which all choices are derived. A step gives the same choice each time, so a cheat cannot
+            get a new draw by crashing the validator.
     """
 
     spec: TrainingSpec
@@ -133,9 +134,16 @@ class ReplaySampler:
 
 
 PACE_MARGIN = 1.25
-"""The safety factor on the expected time of replays. A member that is always busy would fall behind by chance."""
+"""The safety factor by which a validator multiplies the time that it expects to need for recomputing gradients.
+
+Certificates are paced by that time. The gradients are drawn at random, so without a margin an unlucky validator would
+fall behind.
+"""
 PACED_SHARE = 1 / 4
-"""The fraction of a full backlog by which certificates may run ahead of the expected replays."""
+"""Limits how far certificates may run ahead of the recomputation of gradients, as a fraction of a full `Backlog`.
+
+A step is not certified while the work that is expected to be queued before it exceeds this fraction.
+"""
 
 
 class _Recent(NamedTuple):
@@ -204,7 +212,11 @@ class Backlog:
         self.add(replays)
 
     def add(self, replays: Iterable[Replay]) -> None:
-        """Append replays to the queue. Unlike with `admit`, no later step can take their place."""
+        """Append gradients to the queue of those to recompute.
+
+        They stay until they are finished. In contrast, on a hosted network, those queued by `admit` can be replaced by
+        those of a later step.
+        """
         self.replays.extend(replays)
 
     def next_replay(self) -> Replay | None:
@@ -245,9 +257,10 @@ class Backlog:
     # Exposure
 
     def on_checked(self, work: StepWork, now: float) -> None:
-        """Record the pay of a step that has passed its checks, and the time that the step's replays should take.
+        """Record a training step that has passed its checks, and work out how long its certificate must wait.
 
-        Both decide how far certificates may run ahead of the replays. Pass the step's replays to `admit` first.
+        The wait depends on the pay for the step, and on the time that recomputing a random sample of it should take.
+        Call this after passing the step's replays to `admit`. `now` is the monotonic time in seconds.
         """
         timing = self._timing
         if self.is_best_effort or not self.sampling.spec.audit_rate:
@@ -264,15 +277,20 @@ class Backlog:
         self._release(now)
 
     def on_resumed(self, step: int) -> None:
-        """Stop counting the pay of the steps from `step` on, because the validator will check those steps anew."""
+        """Forget the checked steps from number `step` on, because the validator will check them again.
+
+        Otherwise, their pay would count twice toward the limit on what a trainer may earn before it can be caught.
+        """
         self._held = deque(each for each in (*self._exposed, *self._held) if each.work.step < step)
         self._exposed.clear()
         self._exposure.clear()
 
     def on_time(self, now: float, *, is_closing: bool = False) -> None:
-        """Let time pass, so that old steps no longer count as pay at risk and newer steps become free to be certified.
+        """Update which steps may be certified at the monotonic time `now`.
 
-        Once the job `is_closing`, no step is held back for longer than `AuditTiming.longest_delay`.
+        A trainer's pay for steps that may still be under recomputation is limited. This call stops counting the steps
+        that are old enough, which can let newer steps be certified. Once the job `is_closing`, that is, trainers must
+        stop, no step counts for longer than `AuditTiming.longest_delay`.
         """
         while (recent := self._exposed or self._held) and self._is_over(recent[0], now, is_closing):
             if self._exposed:
@@ -281,7 +299,10 @@ class Backlog:
         self._release(now)
 
     def first_held_step(self) -> int | None:
-        """Return the number of the first checked step whose certificate must wait for replays, or None if none must."""
+        """Return the number of the first step that has passed its checks but must not be certified for pay yet.
+
+        Such a step waits so that validators have time to recompute gradients. The result is None if no step waits.
+        """
         return self._held[0].work.step if self._held else None
 
     def _is_over(self, recent: _Recent, now: float, is_closing: bool) -> bool:

@@ -24,9 +24,15 @@ RECOVERY_SECONDS = 8.0
 GATHER_SECONDS = 10.0
 """How long the start of a job waits for trainers that have joined it but are not online."""
 FAILURES_BEFORE_TURNS = 2
-"""After this many runs of the swarm in a row without progress, the trainers take turns working alone."""
+"""After this many failed runs of a job's swarm in a row, the committee lets one trainer at a time work alone.
+
+The committee cannot tell who stalls a swarm, but an honest trainer makes progress alone. See `choose_roster`.
+"""
 MAX_DOUBLINGS = 20
-"""How often the length of a trainer's turn alone may double. See `choose_roster`."""
+"""How many times the number of steps may double for which one trainer works alone after its swarm has stalled.
+
+That number doubles whenever a trainer completes such a turn. See `choose_roster`.
+"""
 MAX_EXPELLED = 256  # the contract's limit on the trainers that one restart expels
 
 
@@ -171,17 +177,21 @@ class Certifier:
 
     @property
     def is_on_head(self) -> bool:
-        """Whether the steps that this member has checked include the last certified step, and so are not a rival
-        branch.
+        """Whether this member's own checks have reached the last step that is certified on chain, with equal digests.
+
+        It is False if the member is behind, or if trainers have shown it other steps than those that were certified.
         """
         own = self._checked.get(self.head.step)
         return own is not None and (own.record, own.state) == (self.head.record, self.head.state)
 
     def may_check(self, step: int) -> bool:
-        """Return whether this member should fetch and check the zero-based `step` now.
+        """Return whether this committee member should fetch and check the zero-based training `step` now.
 
-        It should not if the step is too far ahead of the certified ones, if it is uncertified while a cheat awaits
-        expulsion, or if too many replays are waiting.
+        It should not in these cases:
+
+        - The step is beyond the job's end, or too far ahead of the last step that is certified on chain.
+        - The step is not certified, and a proven cheat has not been expelled from the job yet.
+        - Too many gradients are waiting to be recomputed.
         """
         limit = self.head.step if self.culprits else self.head.step_limit(self._segment_steps)
         return step < min(self._terms.steps, limit) and not self._backlog.is_full
@@ -189,8 +199,9 @@ class Certifier:
     # certifying
 
     def certifiable(self, step: int) -> CheckedPosition | None:
-        """Return the digests after `step` steps if this member would sign a certificate up to there, and otherwise
-        None.
+        """Return what a certificate for the first `step` steps must state, or None if this member would not sign one.
+
+        The result holds the digests of the last of those steps and of the training state after it.
         """
         if not self.head.step < step <= self._signable_tip or not self.is_on_head or self.culprits:
             return None
@@ -245,12 +256,13 @@ class Certifier:
         """Return the restart of the trainers' swarm that this member should propose now, or None if none is due.
 
         A restart is due at the start of the job, after a cheat is found, and when the trainers stall. The result names
-        the trainers that begin the new launch, and those to expel.
+        the trainers that begin the new run of the swarm, and those to expel.
 
         Args:
             now: The current monotonic time in seconds.
-            also_online: Trainers that other members see. A member signs only a launch that considers all trainers that
-                it sees itself, so a proposer adds those that refusals name until everybody agrees.
+            also_online: The trainers that other committee members see online. A member refuses to sign a restart that
+                overlooks a trainer that it sees, and names its online trainers in the refusal. The proposer passes
+                those names here for its next proposal.
         """
         if not self._is_restart_due(now):
             return None
@@ -308,20 +320,21 @@ class Certifier:
 def choose_roster(
     head: CertifiedHead, seated: Mapping[str, int], online: Collection[str], culprits: list[str], segment_steps: int
 ) -> tuple[list[str], int]:
-    """Choose the trainers that begin the next launch, which is the run of a job's swarm after a restart.
+    """Choose the trainers that begin the next *launch*, which is the run of a job's swarm after a restart.
 
-    Usually those are all trainers that have a seat in the job and are online. The committee cannot tell who has stalled
-    a swarm, so after repeated failures the trainers take turns alone, from a queue, with a launch of everybody after
-    each failed turn. Each successful turn doubles the length of the next, so those who stall can force only a
-    logarithmic number of passes through that queue.
+    Usually those are all trainers that have a *seat* (a place in the job) and are online. The committee cannot tell who
+    has stalled a swarm, so after repeated failed launches it chooses one trainer to work alone, and the trainers take
+    such turns in order. After a failed turn, all trainers get another launch together. Each successful turn doubles the
+    number of steps in the next, so a few successful turns finish the job however often others stall it.
 
     Args:
         head: The job's certified progress, with all restarts so far.
         seated: The trainers with a seat in their drawn order, each with the launch in which it got the seat.
-        online: The trainers that are ready to work. The others get turns too, or a trainer that only blocks a seat
-            would go offline to avoid its own.
-        culprits: The trainers that this restart expels. A launch that ends in a conviction has not failed.
-        segment_steps: The steps that one full certificate covers. A launch with fewer has failed.
+        online: The trainers that are ready to work. Offline trainers get turns too, because otherwise a trainer that
+            never works could avoid failing its turn by going offline.
+        culprits: The proven cheats that this restart expels. A launch that ends with an expulsion does not count as
+            failed.
+        segment_steps: The steps that one full certificate covers. A launch with fewer certified steps has failed.
 
     Returns:
         The wallets of the chosen trainers, and the step from which other trainers may join them.

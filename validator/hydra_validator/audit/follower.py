@@ -21,7 +21,10 @@ from hydra_node.protocol.jobs.segments import InvalidStepError, SignatureVerifie
 from hydra_node.runner.replay import Offense, false_sample_counts, sampler_after
 
 EMPTY_STEPS = 8
-"""How many steps' worth of samples a job may leave out, beyond half of all its samples so far."""
+"""The tolerance, in global batches, of the rule that a job's steps must train on half of their planned samples.
+
+A validator refuses a step if the samples trained so far fall short of that half by more than this tolerance.
+"""
 
 
 @dataclass(frozen=True, slots=True)

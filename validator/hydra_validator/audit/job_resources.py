@@ -164,9 +164,10 @@ async def assess(resources: "JobResources", thread: Executor) -> float:
 TRANSFER_THREADS = 256
 """The most downloads of one job at a time. Each thread only waits, so unavailable files need not make others queue."""
 SPARE_STATES = 3
-"""For how many training states the files of accusations must leave room on the disk.
+"""The disk space that must be free for a validator to download an accusation's file, in training states.
 
-Those are the download itself, the last certified state and the final model.
+Such a file is about as large as one state. The space is for the file itself, the last certified state and the final
+model, so that accusations cannot crowd out the job's results.
 """
 
 T = TypeVar("T")
@@ -383,10 +384,12 @@ class JobResources:
                 self._wasted_seconds[self._accusing_member(accused)] += time.monotonic() - started
 
     def rank(self, accused: Accused) -> tuple[int, ...]:
-        """Return the sort key by which accusations are recomputed, lowest first. Validators agree on it unless a replay
-        fails.
+        """Return the sort key that orders a job's accusations for recomputation, lowest first.
 
-        Committee members come first and accusers take turns, so that a flood of accusations mostly delays itself.
+        Postponed accusations (see `is_postponed`) come last. Otherwise, accusations by committee members precede those
+        of others, and within each group every accuser's first accusation precedes anybody's second. An accuser that
+        sends many thus mostly delays its own. All validators get the same order, unless they have postponed different
+        ones.
         """
         own = self.services.watch.find(Accused, job_id=self.job_id, accuser=accused.accuser)
         turn = sum(each.number < accused.number for each in own)
@@ -421,7 +424,11 @@ class JobResources:
 
 
 def accusation_tag(accused: Accused) -> str:
-    """Return the tag that pins an accusation's file. The accuser chooses no part of it, so it can name nothing else."""
+    """Return the name under which an accusation's file is protected from garbage collection in the block store.
+
+    The name consists of the job's ID and the accusation's number. It holds no text from the accuser, who could
+    otherwise make it collide with the name of another file.
+    """
     return f"audit/{accused.job_id}/accusation-{accused.number}"
 
 

@@ -54,14 +54,14 @@ from hydra_validator.events import ValidatorTopic
 
 
 class MissedSteps:
-    """Spot-checks the steps that other committee members certified while this validator was not following them.
+    """Spot-checks the training steps that other committee members certified without this validator having seen them.
 
-    Without this, a cheat could escape a validator's replays by making it skip steps. Tracking begins at the certified
-    step that `head` names.
+    A validator recomputes a random sample of the steps that it sees. Without this class, a cheat could escape that by
+    making the validator skip steps. Only the steps after the certified step that `head` names are tracked.
 
     Attributes:
-        step: The number of certified steps from which replays have been drawn. The journal on disk must be able to
-            rebuild the state after that many steps.
+        step: The number of certified steps that have already been sampled. The validator's checkpoints and steps on
+            disk must suffice to rebuild the training state after that many steps.
     """
 
     def __init__(self, resources: JobResources, backlog: Backlog, replayer: Replayer, head: CertifiedHead) -> None:
@@ -73,15 +73,21 @@ class MissedSteps:
         self._followed: dict[int, bytes] = {}  # the digest of each later record, by the number of steps up to it
 
     def on_checked(self, step: int, record: bytes) -> None:
-        """Record that the validator has followed the zero-based `step` with this `record` digest, and has drawn from
-        it.
+        """Record that this validator has checked a training step itself, and has chosen what to recompute of it.
 
-        The step counts as covered only if that very record is certified later.
+        If exactly this step is certified later, it does not count as missed.
+
+        Args:
+            step: The zero-based number of the step.
+            record: The digest of the step's signed record.
         """
         self._followed[step + 1] = record
 
     def on_head(self, head: CertifiedHead) -> None:
-        """Skip past the newly certified steps that this validator has followed itself, which need no second draw."""
+        """Advance `step` past the newly certified steps, up to `head`, that this validator has checked itself.
+
+        The validator has already sampled those steps for recomputation, so `draw_up_to` need not fetch them.
+        """
         for certification in self._later(head):
             certificate = certification.certificate
             if self._followed.get(certificate.step) == certificate.record:

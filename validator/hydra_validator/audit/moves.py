@@ -37,9 +37,13 @@ from hydra_validator.events import ValidatorTopic
 ANSWER_SECONDS = 5.0
 """How long to wait for another committee member's answer to a proposal."""
 MAX_NAMED_ONLINE = 1024
-"""The most online trainers that a member may name in one answer."""
+"""The most trainers that a committee member may list as online when it answers a request for its signature."""
 MAX_DRAFTS = 4
-"""How many different certificates one member may make this one store, between two moves on chain."""
+"""How many different certificates a validator builds at the request of any one other committee member.
+
+To check a proposed certificate, the validator builds it too, and stores the file with its steps. This limit keeps a
+hostile member from filling the disk. The count restarts with each decision of the committee on chain.
+"""
 
 
 class _Proposal(msgspec.Struct, frozen=True):

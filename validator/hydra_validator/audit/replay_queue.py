@@ -12,12 +12,16 @@ from collections.abc import AsyncIterator
 from typing import NamedTuple
 
 MAX_SHARES = 8
-"""The most shares into which the time is divided.
+"""The most equal shares into which a `ReplayQueue` divides a vote's time for recomputing accused work.
 
-This suffices for six hostile members, one stranger and the true accuser. Many honest parties must not dilute it.
+With more accusers, each may still use a share of this size, so that a share stays long enough to be useful. Eight
+shares suffice for six hostile committee members, one outside accuser and the accuser who is right.
 """
 MIN_SHARE_SECONDS = 10.0
-"""The smallest share. An interruption costs a new sandbox, which takes about as long to start."""
+"""The least time that a `ReplayQueue` grants each accuser in a vote for the recomputation of its accusations.
+
+Interrupting a recomputation kills its sandbox, and a new sandbox takes about this long to start.
+"""
 
 
 class _Waiting(NamedTuple):
@@ -26,11 +30,11 @@ class _Waiting(NamedTuple):
 
 
 class ReplayQueue:
-    """Runs the replays of accusations one at a time, and divides `seconds` of each vote equally among the accusers.
+    """Lets a validator recompute accused work one accusation at a time, and shares the time fairly among the accusers.
 
-    A *party* is the wallet of a committee member or of the sponsor. All other accusers together are the party None,
-    which gets ahead of nobody and interrupts nobody. A party may exceed its share as long as no other is waiting for
-    its own.
+    Each such recomputation is a *replay*. In each vote, `seconds` are divided equally among the accusing *parties*. A
+    party is the wallet of a committee member or of the sponsor. All other accusers together are the party None, which
+    is guaranteed no time. A party may exceed its share as long as no party with unused time is waiting.
     """
 
     def __init__(self, seconds: float) -> None:
@@ -43,8 +47,12 @@ class ReplayQueue:
         self._arrived = asyncio.Event()
 
     def divide(self, vote: int, parties: int) -> None:
-        """Divide the time equally among this many accusing `parties`. A new `vote` number resets the time that each has
-        used.
+        """Set each accuser's share of the time for recomputing accused work.
+
+        Args:
+            vote: A number that identifies the current vote. When it changes, the time that each accuser has used is
+                reset.
+            parties: The number of accusers among which the time is divided equally.
         """
         self._share = max(MIN_SHARE_SECONDS, self._seconds / min(parties, MAX_SHARES))
         if vote != self._vote:
@@ -54,9 +62,13 @@ class ReplayQueue:
 
     @contextlib.asynccontextmanager
     async def turn(self, party: str | None, rank: tuple[int, ...]) -> AsyncIterator[None]:
-        """Wait until it is the turn of one of a party's replays, and hold the turn while the context is active.
+        """Wait until an accusation may be recomputed, and keep all others waiting while the context is active.
 
-        Parties that have some of their share left come first. Among those, the lowest `rank` does.
+        Accusers that have not used up their share of the time come first. Otherwise, the lowest `rank` does.
+
+        Args:
+            party: The accuser's wallet, or None if it is neither a committee member nor the sponsor.
+            rank: The accusation's sort key.
         """
         own = _Waiting(party, rank)
         self._waiting.append(own)
@@ -73,10 +85,11 @@ class ReplayQueue:
             self._waiting.remove(own)
 
     async def until_displaced(self, party: str | None) -> None:
-        """Return once the party whose replay is running has used up its share, and another party is waiting for its
-        own.
+        """Wait until the running recomputation of an accusation by `party` must give way to another accuser's.
 
-        The caller runs this beside the replay, and then interrupts it. Only time spent in this call counts as used.
+        That is when `party` has used up its share of the time, and an accuser with unused time is waiting. Await this
+        concurrently with the recomputation, and cancel the recomputation if this returns first. The time spent in this
+        call is what counts against the share.
         """
         self._charged_at = time.monotonic()
         while True:

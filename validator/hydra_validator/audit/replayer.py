@@ -72,7 +72,10 @@ class Replayer:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no replay is waiting, and every false step found is accused on chain or cannot be for now."""
+        """Whether no gradient is waiting to be recomputed, and no accusation is waiting to be sent to the chain.
+
+        Unsent accusations are ignored if the latest attempt to send one has failed.
+        """
         return not self._backlog.replays and (not self._unsent or self._cannot_accuse)
 
     @property
@@ -89,14 +92,18 @@ class Replayer:
         return self._folder / record.hex()
 
     def draw(self, work: StepWork) -> list[Replay]:
-        """Return the parts of a step to recompute, or nothing if the step is already queued or accused.
+        """Choose at random which gradients of a training step to recompute, and return them without queuing them.
 
-        If there are any, save the step in `file_of` and then pass them to `add`.
+        The list is empty if none is chosen, or if the step is already queued or accused. Otherwise, the caller must
+        save the step at the path that `file_of` returns, and then pass the list to `add`.
         """
         return [] if work.record in self._needed_records() else self._backlog.draw(work)
 
     def add(self, replays: Sequence[Replay]) -> None:
-        """Queue the replays of a step that is saved on disk, and delete the file of a step that they replace."""
+        """Queue the gradients that `draw` has chosen from a step for recomputation. The step must be saved on disk.
+
+        On a hosted network, they can replace a step that is waiting in the queue. That step's file is then deleted.
+        """
         needed = self._needed_records()
         self._backlog.admit(replays)
         self._delete_unneeded(needed)
@@ -114,13 +121,15 @@ class Replayer:
             group.create_task(self._keep_accusing())
 
     async def replay_next(self) -> bool:
-        """Recompute one trainer's gradient from the backlog, by itself or as the next part of a whole step.
+        """Recompute the next gradient in the queue, and queue an accusation if it proves false.
+
+        If the queue's next entry is a whole step, each call recomputes only one trainer's gradient of that step.
 
         Returns:
-            False if the backlog is empty.
+            True if a gradient was recomputed, and False if the queue is empty.
 
         Raises:
-            HydraError: The replay could not be run. It has moved to the end of the queue.
+            HydraError: The recomputation could not be run. Its entry has moved to the end of the queue.
         """
         replay = self._backlog.next_replay()
         if replay is None:

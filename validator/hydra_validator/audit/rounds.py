@@ -31,7 +31,11 @@ from hydra_validator.committee.judge import DELIVERY_SHARE
 from hydra_validator.committee.machine import is_own_failure
 
 STATE_SHARE = 1 / 4
-"""The share of the voting window for which other work waits for the state after the last certified step."""
+"""The longest that a voter delays recomputing accusations so that it can save the job's training state first.
+
+It is a fraction of the voting window, the time for one phase of a vote. Both tasks need the same sandbox, and slow
+accusations must not keep the sponsor from getting its model.
+"""
 
 T = TypeVar("T")
 
@@ -92,19 +96,24 @@ class TrainingRound:
                 self._resources.report(Notice(f"could not check an input: {error}"))
 
     async def count_replayed(self) -> int:
-        """Return how many of the job's certified steps this validator has recomputed in a hosted network's best-effort
-        audit.
+        """Return how many of the job's certified steps this validator has recomputed.
 
-        A recomputed step that a restart has dropped does not count.
+        Only the validator of a hosted network records this, since it recomputes just as many steps as it has time for.
+        Steps that were recomputed but never certified do not count.
         """
         segments = [await self.segment(index) for index in range(len(self.head.certifications))]
         certified = (record for segment in segments if segment for record in segment.records)
         return sum(self._resources.replayed_marker(record).exists() for record in certified)
 
     def holdings(self, replayed: int | None = None) -> VoterReport:
-        """Return this validator's report for the first phase of the vote: what `gather` has found of each input.
+        """Return the report in which this validator tells the other voters which of the round's inputs it has obtained.
 
-        `replayed` is the result of `count_replayed` in the last round on a hosted network, and otherwise None.
+        The report covers what `gather` has found so far: the files with certified steps, the judgments of accusations,
+        and the training state.
+
+        Args:
+            replayed: How many certified steps the validator has recomputed, from `count_replayed`. Pass None except in
+                the last round of a job on a hosted network.
         """
         segments = 0
         while self._segments.get(self.previous.segments + segments) is not None:
@@ -168,9 +177,10 @@ class TrainingRound:
         This may recompute accused steps and store the final model.
 
         Args:
-            vote: The voters' reports, which decide what is included.
-            trusting: If these reports are a jury's and have a quorum, their judgments of accusations and their model
-                are adopted instead of being computed.
+            vote: The voters' reports of which inputs they hold, which decide what is included.
+            trusting: The reports of a jury that decides an appeal. If a quorum of the jury has reported, the judgments
+                of accusations and the model's CID on which it agrees are used, instead of being computed on this
+                machine.
         """
         jury = trusting if trusting and trusting.are_binding else None
         paid = await self.pay_inputs(vote)
@@ -198,8 +208,9 @@ class TrainingRound:
         )
 
     async def pay_inputs(self, vote: VoteReports) -> RoundInputs:
-        """Like `inputs`, but read only the certified steps that a vote includes. They decide the pay, and need no
-        sandbox.
+        """Return only the inputs that decide the trainers' pay in this round: the certified steps that `vote` includes.
+
+        Unlike `inputs`, this leaves out the accusations and the model, so it never has to run the model.
         """
         segments = await self._read_segments(vote.segments(len(self.certifications)))
         return RoundInputs(

@@ -424,10 +424,11 @@ def keep_state(settings: JobSettings, step: int, digest: bytes, *, closing: bool
 
 
 def trace(settings: JobSettings, step: int, digest: bytes, seed: bytes) -> bytes | None:
-    """Run the model on one micro-batch that `seed` selects, and return values from the backward pass as proof of work.
+    """Return bytes that a validator can know only if it has run the job's model, to show in its ballot that it has.
 
-    The model has the weights of the state with this `digest` after `step` steps. The result is None if the journal
-    cannot rebuild that state.
+    The bytes are values from the backward pass on one micro-batch, which `seed` selects. The weights are those of the
+    training state with this `digest` after `step` steps. The result is None if the validator's checkpoints and steps on
+    disk cannot rebuild that state.
     """
     loaded = _load(settings)
     job = loaded.job

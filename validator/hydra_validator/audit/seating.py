@@ -25,7 +25,10 @@ MIN_OBSERVATIONS = 10
 Elapsed time alone is not enough, because a member that was suspended has seen nothing meanwhile.
 """
 PAGE_SIZE = 32
-"""How many further waiting trainers are polled at a time. See `applicants_to_poll`."""
+"""How many of the trainers that wait for a place in a job are asked at a time whether they are online.
+
+The best applicants that are known to be online are asked in addition. See `applicants_to_poll`.
+"""
 PAGE_SECONDS = 10
 """How long the same `PAGE_SIZE` waiting trainers are polled before the next ones are."""
 

@@ -144,19 +144,20 @@ class Ruling(NamedTuple):
 def rule_on_appeal(
     own: RoundInputs, theirs: RoundInputs | None, contested: ProposedResult, fee: int, *, pay_only: bool = False
 ) -> Ruling:
-    """Return a juror's decision on an appeal: the pay, with the challenger reimbursed, and whether to slash the
-    committee.
+    """Return a juror's decision on an appeal: each wallet's pay, and whether the committee loses stake.
 
-    The committee is at fault only if its result is false on its own inputs.
+    The pay includes the challenger's reimbursement. The committee is at fault only if its result does not follow from
+    the inputs that the committee itself had.
 
     Args:
         own: The inputs of the jury's vote.
-        theirs: The inputs of the committee's vote, or None if the jury lacks some of its certified steps, which proves
-            nothing.
+        theirs: The inputs of the committee's vote. It is None if the jury cannot obtain some certified steps that the
+            committee had, in which case no fault can be proved.
         contested: The committee's result and its challenger.
         fee: The job's validator fee in wei, which is the most that the challenger is reimbursed.
-        pay_only: Whether only the certified steps in `theirs` are the committee's. They alone decide the pay, so
-            withholding an accusation or the model does not excuse a false payment.
+        pay_only: Whether to check only the pay in the committee's result, because the jury lacks an accusation's file
+            or the model. The certified steps alone decide the pay, so withholding those files does not excuse a false
+            payment.
     """
     if theirs is None:
         return Ruling(reimburse(rewards(own), own.previous.rewards(), contested.challenger, fee // LOST_INPUT_DIVISOR))
@@ -285,23 +286,26 @@ class VoteReports:
 
     @property
     def are_binding(self) -> bool:
-        """Whether voters adopt the reported findings instead of computing their own, as a jury does once a quorum
-        reports.
+        """Whether voters must adopt the judgments and the model's CID in the reports, instead of computing their own.
 
-        Committee members never do, since their stake backs what they vote for.
+        That is so in an appeal, once a quorum of the jury has reported. It is never so in a committee's vote, since
+        each member's stake backs what it votes for.
         """
         return self._vote.by_jury and self._has_quorum(lambda _: True)
 
     def segments(self, certified: int) -> int:
-        """Return how many of the round's `certified` new certificates are paid: all before the first that a quorum
-        lacks.
+        """Return how many of a round's new certificates are paid, given their total number `certified`.
+
+        Each certificate names a file with training steps. The certificates are paid in order, up to but not including
+        the first whose file a quorum of the voters lacks.
         """
         return sum(map(self._has_segment, range(certified)))
 
     def hears(self, number: int) -> bool:
-        """Return whether the accusation with this number must be decided on its merits for the round's result.
+        """Return whether the round's result must include a judgment of the accusation with this number.
 
-        For a committee, it must unless a quorum has not found it true. For a jury, a quorum must agree on a finding.
+        In a committee's vote, an accusation is judged unless a quorum of the voters has reported without upholding it.
+        Once a jury's reports `are_binding`, it is judged only if a quorum has reported the same judgment.
         """
         if self.are_binding:
             return self.finding(number) is not None
@@ -315,7 +319,11 @@ class VoteReports:
         return self._has_quorum(lambda held: held.dismisses(number))
 
     def has_state(self) -> bool:
-        """Return whether the training state after the last certified step counts as available in this vote."""
+        """Return whether this vote treats the training state after the last certified step as available.
+
+        In a committee's vote, the state is available unless a quorum reports lacking it. Once a jury's reports
+        `are_binding`, a quorum must have the state and agree on the model.
+        """
         if self.are_binding:
             return self.model() is not None
         return not self._has_quorum(lambda held: held.model is None)
@@ -332,7 +340,11 @@ class VoteReports:
         return self._agreed(lambda held: held.model)
 
     def replayed_steps(self) -> int | None:
-        """Return the number of recomputed steps on which a quorum of the voters agrees, or None."""
+        """Return how many of the job's certified steps were recomputed, according to a quorum of the voters.
+
+        The result is None if no quorum reports the same number. Only a hosted network's validator reports one, in the
+        last round.
+        """
         return self._agreed(lambda held: held.replayed_steps)
 
     def _has_segment(self, index: int) -> bool:

@@ -13,7 +13,10 @@ from hydra_node.protocol.jobs import certification_timing, estimate
 from hydra_node.protocol.jobs.registration import closing_seconds
 
 MAX_STALL_DOUBLINGS = 2
-"""How often the time allowed for computing a step may double, after restarts that have brought no progress."""
+"""How many times the committee may double the time that it gives trainers to compute a step before a restart.
+
+The time doubles with each restart that brings no certified step, in case the trainers are merely slow.
+"""
 
 
 @dataclass(frozen=True)
@@ -43,8 +46,10 @@ class AuditTiming:
 
     @property
     def longest_delay(self) -> float:
-        """The most seconds for which unfinished replays may delay a certificate, which must still precede the end of
-        work.
+        """The most seconds for which a validator plans to delay certifying a step while gradients are recomputed.
+
+        It is half of the time between the trainers' stop and the job's deadline, so that the last steps can still be
+        certified and paid.
         """
         return closing_seconds(self.duration, self.window) / 2
 
@@ -55,8 +60,10 @@ class AuditTiming:
 
     @property
     def patience(self) -> float:
-        """The most seconds to wait for other committee members to propose a certificate, a restart or a change of
-        trainers.
+        """The most seconds that this validator leaves to other committee members to propose a decision that is due.
+
+        Members take turns to propose a certificate, a restart or a change of trainers, so that usually only one pays
+        the gas. After this time, the validator makes the proposal itself.
         """
         return min(self.stall_seconds() / 6, self.longest_delay / 4)
 

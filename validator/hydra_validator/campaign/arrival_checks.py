@@ -30,9 +30,10 @@ from hydra_validator.watch import ChainMonitor
 MIN_IDLE_SECONDS = 60.0
 """The least time for which an idle sandbox waits for another submission before it is closed."""
 IDLE_FACTOR = 20
-"""How much longer an idle sandbox waits for submissions than it took to reread the earlier ones.
+"""The extra seconds that an idle scoring sandbox stays open for each second that it has spent on catching up.
 
-Rereading after each closing thus takes at most 5% of the time.
+A new sandbox must reread all earlier submissions before it can score a new one. With this factor, rereading takes at
+most 5% of the time.
 """
 MAX_FAILURES = 3
 """How often a submission may crash the sandbox before it gets no provisional check."""

@@ -58,9 +58,9 @@ from hydra_validator.scoring.score import MAX_REFERENCE, CampaignScore, InvalidR
 
 MIN_STALL_SECONDS, MAX_STALL_SECONDS = 15.0, 300.0
 DOUBT_PERCENT = 1
-"""The percentage of the rewards by which a committee's result may differ before the jury slashes the committee.
+"""The percentage of a campaign's rewards that a committee may misallocate without losing stake in an appeal.
 
-Releases of a library may differ on borderline items.
+Honest validators with different versions of a library may score borderline items differently.
 """
 _SMALLER = "lower --items, --max-items or --max-submissions"
 _UNUSABLE = (
@@ -238,9 +238,10 @@ class CampaignJudge(Judge):
         return Ballot(result, int.from_bytes(digest[:8], signed=True), fault)
 
     async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
-        """Score the campaign again to check a result that others have proposed, by the chain time `deadline`.
+        """Score the campaign again, and return this validator's opinion of a result that others have proposed.
 
-        The result is also objectionable if it leaves out available submissions that are worth more than an appeal.
+        A correctly computed result is still reported as `Opinion.CENSORED` if it leaves out available submissions that
+        would earn more than an appeal costs. `deadline` is the chain time by which to answer.
         """
         payloads = await self._load()
         included = self._included(proposal.inputs)

@@ -42,9 +42,13 @@ from hydra_validator.events import ValidatorTopic
 RETRY_SECONDS = 0.25
 MAX_RETRY_SECONDS = 15.0
 MARGIN = 0.1
-"""The share of a vote's phase that is left for getting the transaction mined."""
+"""The fraction at the end of each phase of a vote that a validator reserves for getting its transaction mined."""
 CHECK_SHARE = 1 / 2
-"""The share of the voting window that suffices to check an honest result."""
+"""The time in which a validator should be able to recompute an honest result, as a fraction of the voting window.
+
+The voting window is the time for one phase of a vote. A validator that had less time, because it started late, does not
+appeal merely because its check is unfinished.
+"""
 MAX_REASON_BYTES = 256
 """The contract's limit on the reason for declining a job."""
 _CANCELED = 0  # as a deadline: it has always passed, so work that the chain no longer needs stops at once

@@ -30,9 +30,9 @@ from hydra_validator.watch import ChainMonitor
 MAX_REPORT_BYTES = 32_768
 """The contract's limit on the report in which a voter says which inputs it holds."""
 LOST_INPUT_DIVISOR = 2
-"""The factor by which a challenger's reimbursement shrinks if the jury lacks an input that the committee had.
+"""Divides the most that is paid back to the challenger of a result, if the jury lacks a file that the committee had.
 
-The challenger itself may have hidden that input.
+The challenger may itself have withheld that file from the jury, so it does not get the cost of its appeal back in full.
 """
 DELIVERY_SHARE = 1 / 2
 """The share of the voting window for which a voter must try a download before it reports the file as withheld."""
@@ -206,9 +206,10 @@ class Judge(ABC):
         """Do a committee member's work between votes, such as fetching inputs as they appear, until canceled."""
 
     def has_finished(self) -> bool:
-        """Return whether `follow` has nothing left to check.
+        """Return whether this validator has finished its checks of the work done so far, which `follow` carries out.
 
-        A committee member waits for that in the job's last round.
+        In the job's last round, a committee member waits for this before it votes, as long as the deadline allows. A
+        cheat that is found after that round could no longer be punished.
         """
         return True
 

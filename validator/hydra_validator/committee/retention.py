@@ -36,7 +36,7 @@ from hydra_validator.events import ValidatorTopic
 DAY_SECONDS = 86_400
 RETRY_SECONDS = 600
 BUNDLE_DOCUMENTS = 250
-"""How many final results of past jobs share one pin. See `pin_permanently`."""
+"""How many final result documents of past jobs one pin protects from garbage collection. See `pin_permanently`."""
 _FULL_BUNDLE, _UNFILLED_BUNDLE = "results/full", "results/unfilled"
 
 _TAG = re.compile(r"(?:inputs|audit)/([0-9]+)/(.*)")

@@ -90,14 +90,15 @@ class AnomalyDetector:
 class ClassAffinity:
     """Finds off-topic items by their *affinity*: the largest dot product of their embedding with the mean of a class.
 
-    In a broad reference set, even the nearest item is far away, for honest items as for others. The mean still tells
-    them apart. If the classes are about nothing in particular, many reference items have a weak affinity too, and this
-    check rejects nothing.
+    If the reference set covers a broad topic, honest and off-topic items alike are far from the nearest reference item.
+    Their similarity to the classes' means still tells them apart. If the items of a class have no common topic, many
+    reference items have a low affinity too, and this check rejects nothing.
 
     Attributes:
-        centers: The means (d, classes) of the reference's classes that are not rare.
-        limits: The affinity (classes,) below which an item is weak.
-        honest_rate: The share of weak items to expect from an honest population that the reference lacks.
+        centers: The mean embeddings (d, classes) of the reference's classes that are not rare.
+        limits: The affinity (classes,) below which an item is flagged.
+        honest_rate: The share of flagged items to expect in an honest submission, even of a kind that the reference
+            lacks.
     """
 
     def __init__(self, reference: Rows) -> None:
@@ -156,9 +157,14 @@ class TopicBoundary:
         return _to_nearest(rows.features, self.reference.features) > self.unrelated
 
     def reject(self, rows: Rows, is_unfamiliar: Mask) -> Mask:
-        """Return a mask (n,) of the off-topic items of one submission, if it has more remote items than an honest one.
+        """Return a mask (n,) of the items of one submission that are rejected as off topic.
 
-        `is_unfamiliar` (n,) marks the items with a high anomaly score. Only those are tested by their distance.
+        Items that are far from the reference set are rejected only if the submission has more of them than an honest
+        one would. Items that fail the `affinity` check are rejected as well.
+
+        Args:
+            rows: The submission's `n` encoded items.
+            is_unfamiliar: A mask (n,) of the items with a high anomaly score. Only these are tested by their distance.
         """
         excess = _to_nearest(rows.features, self.reference.features) - self.remote
         for label in self.remote_by_class.keys() & rows.labels.tolist():

@@ -45,9 +45,10 @@ _NOISY = ((2, 0.25), (3.5, 0.02), (10, 0.0))
 def reject_word_salad(reference: Rows, rows: Rows) -> Mask:
     """Return a mask (n,) of the submitted texts whose words seem to be in random order.
 
-    A text is flagged if a language model finds it no likelier forward than backward, as is true of half of all random
-    orders. The pretrained model is known to read English. In any other language, it and the reference's own pairs of
-    words count only as far as they prove right on the reference's texts in that language.
+    A text is flagged if a language model finds it no likelier forward than backward. That is true of half of all
+    shuffled texts, and of few real ones. For English, the pretrained model is trusted. For any other language, both
+    that model and a model of the reference's word pairs are tried on the reference's texts in that language. The more
+    of those real texts a model flags, the more flags a submission needs before any text is rejected.
     """
     rejected = np.zeros(len(rows), np.bool_)
     for language in set(rows.language):

@@ -301,10 +301,13 @@ class SmallReferenceScorer:
         return Rows.of(self.view.labels(items), nothing, nothing, [None] * len(items))
 
     def score(self, items: Sequence[Item], rows: Rows, *, is_invited: bool) -> ScoredItems:
-        """Reject the copies and blank recordings among the next submission's `items`, and accept the rest as unchecked.
+        """Reject the copies and blank recordings in the next submission, and accept its other items as unchecked.
 
-        `rows` are the same well-formed items as `encode` returns them. A contributor that `is_invited` may send very
-        few.
+        Args:
+            items: The submission's well-formed items.
+            rows: The same items as `encode` returns them.
+            is_invited: Whether the sponsor has invited the contributor, whose submission then needs no minimum number
+                of items.
         """
         is_own_content = self.authorship is Authorship.CONTRIBUTOR  # otherwise, equal answers are no copies
         contents = map(self.view.content_digest, items) if is_own_content else items

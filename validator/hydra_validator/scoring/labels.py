@@ -48,7 +48,10 @@ class LabelVerdict(IntEnum):
 
     REJECTED = 0
     IMPLAUSIBLE = 1
-    """The item is kept, but gets the lowest score. Otherwise a good submission could add a few wrong labels for pay."""
+    """The label is unlikely, but the evidence is too weak to reject the item, so it is kept with the lowest score.
+
+    If such items earned full pay, a contributor could profit from adding a few with random labels to a good submission.
+    """
     PLAUSIBLE = 2
 
 
@@ -212,10 +215,11 @@ class LabelChecker:
 
 
 class TranscriptChecker(LabelChecker):
-    """Finds recordings with a wrong transcript, for transcripts that recur in the reference set and so form classes.
+    """Finds recordings with a wrong transcript, by treating the reference set's recurring transcripts as classes.
 
-    A reference of one speaker recognizes nearly all of its own words, and may be sure and wrong about another voice. So
-    its confidence is ignored, and a new voice gets an allowance beyond the reference's own rate of errors.
+    A classifier that is fitted on one speaker's recordings recognizes nearly all of that speaker's words, but may be
+    confidently wrong about another voice. So this checker ignores the classifier's confidence, and tolerates more
+    errors in a submission than the classifier makes on the reference set.
     """
 
     def _verdicts(self, labels: Integers, alone: LabelAssessment, together: LabelAssessment) -> Integers:

@@ -1,12 +1,12 @@
 """Turn a campaign's scores into pay. Items are bought in order, each at its full price, while the budget lasts.
 
-On chain, an invitation takes a place in a queue for the budget when it is made, and a *stranger*, a contributor without
-an invitation, when it commits. The contract admits an invitation only if the budget covers it and every place ahead of
-it. So paying all invitations first, and then the strangers as they committed, gives everybody the same as walking
-through the queue would.
+The contract keeps a queue of claims on the budget. An invited contributor enters the queue when the sponsor invites it,
+and any other contributor when it commits to a submission. The contract accepts an invitation only if the budget covers
+it and all claims ahead of it. This module can therefore pay all invited contributors first, and then the others in the
+order of their commitments: everybody gets the same amount as in the order of the queue.
 
-Budgets are counted in score, where `ORDINARY` is one item's price. Only a submission's total is converted to wei, so
-rounding never decides whether an item is bought.
+Budgets are counted in points of score, of which `ORDINARY` make one item's price. Only a submission's total is
+converted to wei, so rounding never decides whether an item is bought.
 """
 
 from collections.abc import Collection, Sequence

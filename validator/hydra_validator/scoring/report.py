@@ -130,7 +130,13 @@ class ScoringReport(Scores, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 def purchases(about: ReportHeader, payloads: Mapping[int, PayloadRef], score: CampaignScore) -> list[Purchase]:
-    """Return the pay and the unpaid items of each scored submission. `payloads` must hold every submission, by ID."""
+    """Divide a campaign's budget, and return for each submission what it earns and which accepted items go unpaid.
+
+    Args:
+        about: The campaign's budget and its price for an item.
+        payloads: What is on chain about every submission, by ID.
+        score: The scores of the submissions, whose order the result follows.
+    """
     claims = [
         Claim(entry.buckets, entry.extra, entry.unchecked, payloads[entry.submission_id].invitation)
         for entry in score.submissions

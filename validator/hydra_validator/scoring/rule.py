@@ -78,10 +78,11 @@ def judge_submission(
 
 
 def retained_share(accepted: int, rejected: int) -> float:
-    """Return the share of its pay, from 0 to 1, that a submission with so many accepted and rejected items keeps.
+    """Return the fraction of its pay, from 0 to 1, that a submission keeps, given how many items were rejected.
 
-    Some junk passes with every few items that are rejected, and this charge makes sending it unprofitable. The charge
-    is convex, so a few mistakes cost little, and a half-wrong submission keeps nothing.
+    The checks miss some junk, so many rejected items suggest that some accepted ones are junk too. Reducing the pay
+    makes sending junk unprofitable. A few rejections cost little, but a submission of which half is rejected keeps
+    nothing.
     """
     # The odds grow faster than the rejected share, so a submission cannot profit from sending ever more junk.
     odds = rejected / max(1, accepted)
@@ -101,10 +102,11 @@ def buckets(need: Values, novelty: Values, kept: float) -> Integers:
 
 
 def share_with_repeats(scores: Integers, repeats: Mask) -> Integers:
-    """Return the `scores` (n,) with 1 for each repeated item in the mask `repeats` (n,), taken from the other items.
+    """Return a submission's `scores` (n,) after moving one point from its other items to each repeated item.
 
-    A score of 1 keeps a repeated item in the dataset. The total stays the same, so padding a submission with repeats
-    gains nothing, unless the other items have too few points to give.
+    The mask `repeats` (n,) marks the duplicates that chance explains. They need a score of 1 to stay in the dataset.
+    The total score stays the same, so padding a submission with repeats gains nothing, unless the other items have too
+    few points to give: no item's score is lowered below 1.
     """
     shared = np.where(repeats, 1, scores)
     owed = int(repeats.sum())

@@ -245,8 +245,13 @@ class CampaignScorer:
 def check_reference(items: Sequence[Item], view: RowView, *, has_prompts: bool = False) -> None:
     """Raise InvalidReferenceError unless `items` can serve as a campaign's reference set, to compare submissions with.
 
-    All must be well-formed, and there must be neither too few distinct ones nor too many. A campaign that `has_prompts`
-    needs none at all.
+    All items must be well-formed. There must be at least `MIN_REFERENCE` distinct ones, and at most `MAX_REFERENCE` in
+    all.
+
+    Args:
+        items: The sponsor's examples.
+        view: Reads the content and the label of the campaign's items.
+        has_prompts: Whether the sponsor has posted prompts for contributors to answer. There is then no minimum.
     """
     remedy = "use another reference set; for texts, put one in each row of a CSV or JSONL file"
     for place, item in enumerate(items):
@@ -296,8 +301,10 @@ class GroupTally:
         return replace(score, extra=hundredths // 100, unchecked=unchecked)
 
     def groups(self, reference: Sequence[Item]) -> tuple[GroupCounts, ...]:
-        """Return for each class and wanted group its number, and how many reference, submitted and accepted items it
-        has.
+        """Return a tuple (index, reference items, submitted items, accepted items) for each group of the campaign.
+
+        The groups are the classes and the kinds of item that the sponsor has asked for. The last three values are
+        counts, and `reference` is the sponsor's reference set.
         """
         return tuple(
             (number, known, self._submitted[number], self._accepted[number])

@@ -82,7 +82,11 @@ EMPTY_GRANT = SandboxGrant()
 
 
 def confinement_warning(device_access: DeviceAccess = DeviceAccess.CPU) -> str:
-    """Return a warning about what this system cannot keep a sandboxed job from doing, or "" if nothing."""
+    """Return a warning for the user about the harm that a malicious job could do despite this system's sandbox.
+
+    The result is "" if the sandbox is fully enforced. `device_access` says whether jobs may use a GPU, which needs a
+    weaker sandbox.
+    """
     exploit = "a job that exploits a flaw in a library could"
     if not _is_linux():
         return (

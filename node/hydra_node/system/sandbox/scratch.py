@@ -1,4 +1,7 @@
-"""A sandbox's own folder for temporary files and caches. Caches hold code, so no other process ever loads them."""
+"""A private folder for the temporary files and caches of one sandbox.
+
+The caches hold compiled code, which a compromised sandbox could alter. So no other process ever loads them.
+"""
 
 import contextlib
 import shutil

@@ -105,11 +105,15 @@ class Repeats:
         return selected
 
     def find_relabeled(self, new: Rows, repeats: Rows) -> Mask:
-        """Return a mask (n,) of the `repeats` whose labels contradict those of the equal earlier rows suspiciously
-        often.
+        """Return a mask (n,) of a submission's duplicate rows that seem to be copies with a falsified label.
 
-        Equal people can have different labels. But copies with wrong ones would poison the dataset at no cost. `new`
-        holds the submission's valid rows that are no duplicates.
+        Two honest rows can have equal cells and different labels. So a duplicate whose label contradicts that of the
+        equal earlier rows is marked only if the submission has more of those than chance explains. Without this check,
+        anybody could poison the dataset by copying rows under wrong labels.
+
+        Args:
+            new: The submission's valid rows that are not duplicates.
+            repeats: The submission's `n` duplicate rows.
         """
         own = dict(zip(keys_of(new), new.labels.tolist(), strict=True))
         earlier = [self.labels.get(key) or Counter([own[key]]) for key in keys_of(repeats)]

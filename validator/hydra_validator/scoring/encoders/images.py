@@ -1,6 +1,6 @@
-"""Encode photos and smaller arrays of pixels for scoring.
+"""Encode photos and smaller arrays of pixels as the features by which they are scored.
 
-A photo's exposure is corrected, so dim light costs nothing.
+A photo's brightness is corrected first, so that dim light does not lower its score.
 """
 
 from collections.abc import Sequence

@@ -1,6 +1,6 @@
-"""Encode recordings of speech for scoring.
+"""Encode recordings of speech as the features by which they are scored.
 
-Pauses at either end are cut and the volume is corrected, so neither counts.
+Pauses at either end are cut and the volume is corrected first, so that neither affects a recording's score.
 """
 
 from collections.abc import Sequence

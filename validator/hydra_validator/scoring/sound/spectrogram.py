@@ -16,9 +16,16 @@ from hydra_validator.scoring.linalg import multiply
 from hydra_validator.scoring.rows import Integers, Values
 
 WINDOW, HOP = 400, 80
-"""The samples in a frame, and between two frames: 25 ms and 5 ms. Whisper reads every second frame."""
+"""The length of a spectrogram's frame (25 ms) and the distance between frames (5 ms), in audio samples at 16 kHz.
+
+Whisper expects frames that are 10 ms apart, so it is given every second frame.
+"""
 BINS, HERTZ_PER_BIN = 96, 40
-"""Only the telephone band is computed. Every microphone records it, so a better one does not make a clip unfamiliar."""
+"""The number of frequency bins in a spectrogram, and the width of each in hertz. Together they cover 0 to 3,840 Hz.
+
+Every microphone records these frequencies. Higher ones are left out, so that a recording from a better microphone does
+not look unlike the sponsor's examples.
+"""
 BANDS = 80
 """The number of mel bands, as Whisper expects."""
 DECIBEL = 4
