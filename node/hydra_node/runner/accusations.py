@@ -54,9 +54,10 @@ class AccusedPart(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, step: SignedStep, culprits: Mapping[str, Offense]) -> Self:
-        """Return the smallest part of `step` whose replay convicts the `culprits`, which are given by peer ID.
+        """Return the smallest part of `step` that validators must recompute to convict the `culprits`, by peer ID.
 
-        A false sum needs the whole step.
+        That part is normally the culprits' own gradients. If a culprit has signed a false sum of gradients, it is the
+        whole step, since checking a sum takes every trainer's gradient.
         """
         # A sum can be checked only by recomputing all of its terms.
         if Offense.SUM in culprits.values():
@@ -97,7 +98,7 @@ class AccusationContext:
 
     @classmethod
     def of(cls, client: ChainClient, accused: Accused) -> Self:
-        """Read the job's trainers and swarms from the chain's history, as they were just before the event `accused`."""
+        """Collect from the chain's events what is needed to judge the accusation `accused`, as of just before it."""
         enrollment = enrollment_of(client, accused.job_id, before=accused)
         launches = certified_head_of(client.history, accused.job_id, before=accused).launch
         swarms = frozenset(swarm_id(client, accused.job_id, launch) for launch in range(1, launches + 1))
@@ -135,31 +136,32 @@ def publish_evidence(ipfs: IpfsClient, accused_part: AccusedPart, state: TrainSt
 
 
 def may_accuse(client: ChainClient, job_id: int, cid: str) -> bool:
-    """Return whether the client's wallet may name the evidence file `cid` in an accusation in this job.
+    """Return whether the client's wallet may accuse a trainer of this job with the evidence file `cid`.
 
-    It may if it has not done so before, or only in accusations that have closed without any effect.
+    It may not if an earlier accusation of its own with the same file is still open, was upheld or was dismissed.
     """
     earlier = client.history.find(Accused, job_id=job_id, accuser=client.address, cid=cid)
     return all(outcome_of(client.history, each) is AccusationOutcome.CLOSED for each in earlier)
 
 
 def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | None:
-    """Send the transaction that accuses the training step in a published evidence file, against a bond. Blocking.
+    """Send the transaction that accuses the training step in a published evidence file of being false. Blocking.
 
-    The caller must serve the file until the validators have it.
+    The accuser deposits a bond, which it loses if validators dismiss the accusation. The caller must serve the file
+    until the validators have it.
 
     Args:
         client: The accuser's client.
         job_id: The job's ID.
-        role: The role whose unallocated stake pays the bond.
+        role: The role whose free stake pays the bond.
         cid: The result of `publish_evidence`.
 
     Returns:
-        The event, or None if this accuser has already named this file, unless that accusation was left undecided.
-        Another's accusation does not count, since it may have come too early.
+        The accusation's event, or None if nothing was sent because this wallet has already used the file; see
+        `may_accuse`. Another wallet's accusation with the same file does not prevent this one.
 
     Raises:
-        RevertedError: The stake does not cover the bond, the quota is used up, or accusations have closed.
+        RevertedError: The stake does not cover the bond, or the job admits no further accusation from this wallet.
     """
     client.history.refresh()
     if not may_accuse(client, job_id, cid):

@@ -1,6 +1,7 @@
-"""Whole training states on this machine's disk, for exporting the best one, verifying in parallel, or resuming.
+"""Store whole training states on this machine's disk, for exporting the best one, verifying in parallel, or resuming.
 
-A digest beside each state reveals damage to the disk. A verifier trusts neither, and compares with the certified one.
+Each state is saved with its digest, which reveals damage to the file. That digest does not prove that the state is the
+job's true one, so verifying a job compares each state with the digest that validators have signed instead.
 """
 
 from __future__ import annotations

@@ -138,10 +138,11 @@ def discard_samples(store: BlockStore, dataset: Cid) -> None:
 
 
 def discard_restored_jobs(store: BlockStore, training: Path, history: EventStore) -> None:
-    """Delete the trainer's files for all jobs if the network's host has restored an older backup, once per restore.
+    """Delete a trainer's files for all jobs if the network's host has reset its chain to a backup, once per reset.
 
-    The journals hold steps that the restored chain does not know, and a lost job's number may now be that of another
-    job. The validator has each job's certified state. Blocking, and safe to repeat after a crash.
+    After a reset, the files in the folder `training` hold steps that the chain no longer knows, and a job's number may
+    belong to another job. Nothing of value is lost, because the validator has each job's last certified state.
+    Blocking, and safe to repeat after a crash.
     """
     if not history.rollbacks:
         return

@@ -72,7 +72,12 @@ def step_file(step: int) -> str:
 
 
 def view_file(launch: int, number: int) -> str:
-    """Return the name of the journal's file that holds a swarm's membership list `number` in the job's run `launch`."""
+    """Return the name of the journal's file that lists which trainers were members of a job at one time.
+
+    Args:
+        launch: The number of the run of the training. Each restart by the validators begins a new run.
+        number: The number of the list within that run, from 1. Each change of members makes a new list.
+    """
     return f"view-{launch}-{number}"
 
 
@@ -103,18 +108,25 @@ class Journal:
         return self._numbers("state")
 
     def add_step(self, launch: int, views: Sequence[Entry], entry: Entry) -> None:
-        """Store a committed training step, with all membership lists (`views`) of the swarm's run `launch` so far.
+        """Store a step on which the trainers have agreed, with the lists of members needed to check their votes.
 
-        This replaces the same step of an abandoned branch, and drops the checkpoints that followed from that one.
-        Nothing else ever deletes an uncertified step, so a validator keeps whatever it has signed for.
+        If the journal has an earlier version of the step, as after a restart, that version is replaced, and all
+        checkpoints that follow it are deleted. No other method deletes an uncertified step, so a validator keeps every
+        step that it has signed.
+
+        Args:
+            launch: The number of the run of the training, between two restarts, to which the step belongs.
+            views: Every list of members that this run has had so far, in order.
+            entry: The step's record, votes and averaged gradient.
         """
         self._delete(state_file(step) for step in self.states() if step > entry.record.step)
         self.add_proof(launch, views, entry)
 
     def add_proof(self, launch: int, views: Sequence[Entry], entry: Entry) -> None:
-        """Store a step and its swarm's membership lists like `add_step`, but keep the checkpoints that follow the step.
+        """Store a training step and the lists of members like `add_step`, but delete no checkpoint after the step.
 
-        Use it for the step that leads to a state which the journal already has.
+        Use it if the journal already has the state that results from the step. The step and its votes then serve only
+        as the proof of that state, which `proof` returns.
         """
         if views and views[:1] != self._views[:1]:
             self._delete(name for name in self._names() if self._is_leftover(name, launch))
@@ -143,14 +155,15 @@ class Journal:
             file.writelines(parts)
 
     def checkpoint(self, state: TrainState, head_step: int, interval: int, keep: Collection[int] = ()) -> None:
-        """Save `state` if a checkpoint is due, and delete the files that the last certified state does not need.
+        """Save `state` as a checkpoint if one is due, and delete the checkpoints and steps that are no longer needed.
 
-        A checkpoint becomes useful once its step is certified. Until then, the one before it stays and no further one
-        is saved, so the journal's size does not depend on the length of the job.
+        The journal keeps the latest checkpoint at or before `head_step` and the steps since, so that the state at
+        `head_step` can be rebuilt. A new checkpoint is saved only if none lies beyond `head_step` yet. The journal's
+        size therefore does not depend on the length of the job.
 
         Args:
             state: The current training state.
-            head_step: The earliest step whose state must remain within reach, normally the last certified one.
+            head_step: The earliest step whose state must remain recoverable, normally the last certified one.
             interval: The fewest steps between two checkpoints.
             keep: Steps whose checkpoints must not be deleted.
         """
@@ -186,9 +199,11 @@ class Journal:
         return [self.entry(view_file(launch, number)) for number in numbers], entry
 
     def proof(self, head: CertifiedHead) -> list[Entry]:
-        """Return the log entries that prove where the last certified step lies in its swarm's log, if all are stored.
+        """Return the entries that prove that the trainers agreed on the last certified step, or [] if one is missing.
 
-        With them, a trainer can rejoin the swarm from its own checkpoint.
+        The entries are the lists of members since the latest restart, and then the step's record with its votes. If no
+        step has been certified since that restart, the first list is the only entry. With them, a trainer can rejoin
+        the others from its own checkpoint, instead of downloading their state.
         """
         try:
             if head.step == head.first_step:
@@ -375,9 +390,9 @@ def _read_range(folder: Path, request: _Request) -> tuple[int, bytes]:
 class PeerJournals:
     """Downloads training steps and checkpoints from the journals of a job's other peers, which may stall or lie.
 
-    No deadline can tell a slow link from a peer that stalls on purpose. So a fetch that takes long is not abandoned;
-    another peer is asked as well. The next one is always the peer on which the least time has been spent, which spreads
-    the load by speed. Time that a peer has wasted counts many times over.
+    No deadline can tell a slow link from a peer that stalls on purpose. So a download that takes long is not abandoned,
+    but another peer is asked as well. The peer to ask next is the one whose downloads have taken the least time in
+    total, so that faster peers get more requests. The time of a failed download is multiplied as a penalty.
 
     Attributes:
         statuses: The latest status of each peer that is online.
@@ -440,7 +455,8 @@ class PeerJournals:
         Args:
             has_it: Selects the peers whose status claims the wanted data.
             fetch: Gets the data from one peer. It may raise UnavailableError or InvalidStepError.
-            patience: The seconds after which to ask as many further peers as are being waited for.
+            patience: The seconds to wait before further peers are asked too. The number of running fetches doubles each
+                time, up to `parallel`.
             is_wanted: Polled while waiting. The generator ends once it is false.
             parallel: The most fetches at a time. Beyond that, each new one replaces the oldest.
         """
@@ -481,9 +497,10 @@ class PeerJournals:
         fetch: Callable[[str], Coroutine[Any, Any, T]],
         is_wanted: Callable[[], bool] = lambda: True,
     ) -> AsyncGenerator[T, None]:
-        """Fetch one training step from one peer after another, like `offers`, with timing that suits a step's size.
+        """Fetch one training step from one peer after another, and yield each result for the caller to check.
 
-        A peer that only claims to have the step costs about the time of two transfers.
+        This is `offers` with a `patience` of twice the time that a step's download takes on a home connection. A peer
+        that claims to have the step but sends nothing delays the caller by about that long.
         """
         patience = 2 * max_step_file_bytes(self._spec) / HOME_LINK_SPEED
         parallel = max(MAX_PARALLEL, PARALLEL_STEP_BYTES // max_step_file_bytes(self._spec))
@@ -508,21 +525,22 @@ class PeerJournals:
     async def read_step(
         self, peer: str, launch: int, step: int, known_views: int, certified: bytes = b""
     ) -> tuple[list[Entry], Entry]:
-        """Download a training step from `peer`, with the membership lists that are needed to check its votes.
+        """Download a training step from `peer`, with the lists of members that are needed to check the trainers' votes.
 
         Args:
             peer: The ID of the peer to ask.
-            launch: The run of the job's swarm, between restarts, to which the step belongs.
+            launch: The number of the run of the training, between two restarts, to which the step belongs.
             step: The step's number.
-            known_views: How many of that run's membership lists the caller has.
-            certified: The digest of the step's record, if the chain names it. More lists may then precede it.
+            known_views: How many of that run's lists of members the caller already has.
+            certified: The digest that the step's record must have, if the chain names one. Without it the record is
+                untrusted, so it may require only `MAX_NEW_VIEWS` further lists.
 
         Returns:
             The entries of the further lists, and the step's entry. Their signatures remain to be checked.
 
         Raises:
             UnavailableError: The peer did not deliver.
-            InvalidStepError: It delivered something else.
+            InvalidStepError: The peer delivered a malformed or wrong step, or one that requires too many lists.
         """
         data = await self.read(peer, step_file(step), max_step_file_bytes(self._spec))
         entry = await asyncio.to_thread(parse_entry, data)

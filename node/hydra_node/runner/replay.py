@@ -28,7 +28,7 @@ from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep
 class Offense(Enum):
     """What a trainer did wrong in an audited training step.
 
-    Each value completes a sentence that begins with its name.
+    Each value is a phrase for messages, which follows the trainer's name, as in "Ann signed a false gradient".
     """
 
     SAMPLES = "claimed other samples than it was assigned"

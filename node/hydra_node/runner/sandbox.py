@@ -88,16 +88,18 @@ def reading_limits(spec: TrainingSpec, input_bytes: int, samples: int = 0) -> Ca
 
 @dataclass
 class ResourceBudget:
-    """The CPU time and memory that a job's sandbox may use for gradients before the job counts as a runaway.
+    """The CPU time and memory that a job's sandbox may use for gradients. A job that exceeds them is given up.
 
-    A margin for each call would let a job with short calls be arbitrarily slow. They therefore share one `reserve`.
+    Each gradient is allowed a time that follows from its number of operations. Overruns are taken from one `reserve`
+    that all gradients share, and faster gradients refill it. A fixed margin for each gradient would instead let a job
+    with many tiny gradients run arbitrarily slowly.
 
     Attributes:
         spec: The job's spec.
         summary: The job's operations and memory, as the sandbox has counted them.
         worker: The device, threads and limits with which the sandbox computes.
-        speed: The operations of one CPU second on this machine.
-        reserve: The seconds that are left of RESERVE_SECONDS.
+        speed: The operations that this machine computes in one CPU second.
+        reserve: The CPU seconds that remain for overruns, at most `RESERVE_SECONDS`.
         extra_seconds: CPU seconds that every gradient may take in addition.
     """
 
@@ -133,7 +135,10 @@ class ResourceBudget:
         return self.reserve + self.extra_seconds + running + first_run * len(set(buckets) - self._used_buckets)
 
     def charge(self, buckets: Sequence[int], spent: float) -> None:
-        """Update the reserve of CPU time after a gradient over micro-batches of `buckets` took `spent` seconds."""
+        """Record that a gradient took `spent` CPU seconds: an overrun shrinks `reserve`, and time saved refills it.
+
+        `buckets` has the padded sample length of each of the gradient's micro-batches, as for `seconds`.
+        """
         self.reserve = min(RESERVE_SECONDS, self.seconds(buckets) - spent)
         self._used_buckets.update(buckets)
 
@@ -231,7 +236,11 @@ class JobSandbox:
         return self._retry(lambda job, budget: self._ask(call, _limits(job, budget, samples)))
 
     def convert(self, call: partial[T], memory: int) -> T:
-        """Run `call` in the sandbox like `read`, but let it use `memory` more bytes, which are freed afterwards."""
+        """Run `call` in the sandbox with the open job's memory limit raised by `memory` bytes, and return its result.
+
+        Use it for a call that needs much temporary memory, such as one that converts the job's model to another format.
+        That memory is returned to the operating system afterward.
+        """
 
         def attempt(job: _Job, budget: ResourceBudget) -> T:
             usual = _limits(job, budget)

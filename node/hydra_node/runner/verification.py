@@ -211,12 +211,14 @@ class CertifiedJob:
         return None
 
     def task(self, first: int, stop: int, seconds: float) -> ReplayTask:
-        """Build a task for a worker to recompute the steps from `first` to before `stop`, for about `seconds`.
+        """Download the certified steps from `first` to before `stop`, and return a task for a worker to recompute them.
 
-        Blocking.
+        A task holds only steps that validators certified together with `first`, so it may end before `stop`. The worker
+        begins no further step after `seconds`. Blocking.
 
-        The task ends earlier if the steps that were certified together with `first` do. It raises the errors of
-        `steps`.
+        Raises:
+            InvalidEvidenceError: The validators' certificate names a file that does not hold its steps.
+            StorageError: No peer provides the file of steps.
         """
         certification = next(each for each in self.head.certifications if first < each.certificate.step)
         steps = [step for step in fetch_segment(self.ipfs, certification) if first <= step.record.step < stop]

@@ -42,7 +42,8 @@ class Config(Options):
     rpc: str = field(default="", repr=False)  # it may contain an API key
     """JSON-RPC URL of the chain, or several separated by commas. Default: the devnet's."""
     drand: Annotated[Sequence[str], NO_FLAG] = ()
-    """URLs of drand relays, each up to the chain hash. Default: the public ones."""
+    """URLs of relays of drand, the source of random numbers, each ending in its chain hash. Default: the public ones.
+    """
     deployment: Path | None = None
     """File with the contracts' addresses. Default: the devnet's."""
     bootstrap: Sequence[str] = ()
@@ -50,7 +51,8 @@ class Config(Options):
     listen: str = ""
     """HOST:PORT for peers; port 0 picks a free one. Default: loopback if all peers are local."""
     announce: Annotated[str, COMMON] = ""
-    """Public IP address to publish on chain for good. It needs stake, and a port in `listen`."""
+    """Public IP address to publish permanently on chain, so that peers find this node. Needs stake and a `listen` port.
+    """
     data_dir: Path | None = None
     """Directory for the node's blocks and state. Default: "nodes/WALLET" in Hydra's home.
 
@@ -59,7 +61,7 @@ class Config(Options):
     ipfs_api: Annotated[str, NO_FLAG] = ""
     """Multiaddr of a Kubo daemon's RPC API, for `data publish` and `data fetch`."""
     max_fee: Annotated[str, NO_FLAG] = ""
-    """Maximum fee of one transaction. Votes and reveals may cost ten times that. Default: "0.02 ETH"."""
+    """Maximum gas fee of one transaction. Urgent ones, such as votes, may cost ten times that. Default: "0.02 ETH"."""
     moderation: Annotated[str, NO_FLAG] = ""
     """Folder of the model that checks a campaign's texts for hate speech, or "none". Default: it is downloaded."""
 

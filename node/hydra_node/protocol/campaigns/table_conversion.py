@@ -20,9 +20,9 @@ from hydra_node.protocol.campaigns.wanted_groups import wanted_classes, wanted_c
 BYTES_PER_CHARACTER = 3
 """The UTF-8 bytes per character of Tamil, Amharic, Chinese and nearly every other living script."""
 MIN_NAME_CHARACTERS = 64
-"""Room for the name of a category, however short those of the reference set are."""
+"""The fewest characters that a campaign allows by default for a category's name, however short the examples' are."""
 MIN_RECORDING_SECONDS = 5
-"""Room for a recording, however short those of the reference set are."""
+"""The lowest value of a campaign's limit on the length of a recording, however short the sponsor's examples are."""
 _HEADROOM = 2  # times the longest value of the reference
 _SHOWN_ROWS = 10
 _WRITTEN_KINDS = ("text", "messages", "category")

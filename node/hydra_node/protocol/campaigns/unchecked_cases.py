@@ -30,7 +30,11 @@ UNCHECKED_PERCENT = 50
 MIN_RECORDINGS_PER_CLASS = 3
 """How many recordings of one transcript a reference set needs before new recordings of it can be checked."""
 OTHER_TRANSCRIPT = 0
-"""The class of the recordings whose transcript does not recur in the reference set. They are accepted unchecked."""
+"""The class number of every recording whose transcript is not frequent among the sponsor's examples.
+
+Validators check a transcript only by comparing its recording with examples of the same words, so they accept the
+transcripts of this class unchecked. See `transcript_classes`.
+"""
 _MAX_CLASSES = 512  # the label check reads 2,048 reference items, and needs a few of each class
 _ALWAYS_RARE, _NEVER_RARE = 5, 20  # examples
 _OUTNUMBERED = 3  # between those, a class is rare if the usual one has this many times its examples

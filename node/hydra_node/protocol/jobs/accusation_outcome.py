@@ -21,7 +21,10 @@ class AccusationOutcome(StrEnum):
     UPHELD = "slashed a trainer"
     DISMISSED = "was dismissed, and its bond burned"
     CLOSED = "slashed nobody, and kept its bond"
-    """The accusation had no effect, for example because its trainer was already convicted or no round judged it."""
+    """Nobody is punished, and the accuser does not lose its deposit (bond).
+
+    That happens, for example, if the accused trainer was already convicted, or if the job ended before a verdict.
+    """
 
 
 def outcome_of(history: EventStore, accused: Accused) -> AccusationOutcome:

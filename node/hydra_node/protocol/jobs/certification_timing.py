@@ -1,9 +1,11 @@
 """How often validators certify a job's steps, and how far trainers may work ahead of that, in steps and in time.
 
-Validators serve every step that they have checked, so a sponsor has a step as soon as it is computed, but owes for it
-only once it is certified. A sponsor that could choose the distance between the two would get work for nothing. The
-distance is therefore not a term of the job, and follows from the rules here. A *segment* is a run of steps that is
-certified at once.
+To *certify* steps is to sign them on chain, after which the sponsor owes the trainers' pay for them. A *segment* is a
+run of steps that is certified at once.
+
+A sponsor can download a step from the validators before it is certified. If the sponsor could choose how many steps
+stay uncertified, it could take much work without paying for it. That number is therefore not a term of the job, and
+follows from the rules here.
 """
 
 from collections.abc import Mapping
@@ -17,14 +19,23 @@ from hydra_node.protocol.jobs import deterrence
 from hydra_node.protocol.settlements import SettlementDocument
 
 MIN_SEGMENTS = 10
-"""The fewest segments of a job that has enough steps. Trainers work two ahead, so at most a fifth is uncertified."""
+"""The fewest parts (segments) in which validators certify a job's steps, unless the job has fewer steps than that.
+
+Trainers work at most two segments ahead of certification, so at most a fifth of a job is done but not yet owed pay.
+"""
 MAX_SEGMENT_STEPS = 1000
 MAX_SEGMENT_BYTES = 256 << 20
-"""The most bytes of results in one segment. Trainers and validators keep a few segments, so this bounds their disks."""
+"""The most bytes of summed gradients in one segment, which is a run of steps that validators certify at once.
+
+Trainers and validators store the gradients of a few segments, so this limit bounds their use of disk space.
+"""
 MAX_LEAD_SECONDS = 1200
-"""The most seconds of uncertified work, after which a trainer waits for a certificate."""
+"""The most seconds of training that trainers do beyond the last step that validators have certified on chain.
+
+A trainer that is this far ahead pauses until further steps are certified.
+"""
 PARALLEL_SEGMENTS = 64
-"""The number of segments that a voter downloads at once."""
+"""How many files of certified training steps a validator downloads in parallel in order to vote on a job's pay."""
 
 
 class CommitteeTiming(NamedTuple):
@@ -76,8 +87,9 @@ DEVNET_TIMING = CommitteeTiming(certify_seconds=30, min_stall_seconds=60, accuse
 def committee_timing(chain_id: int) -> CommitteeTiming:
     """Return the intervals and timeouts that validators of training jobs use on the chain with this ID.
 
-    They are shorter on a devnet, where gas is free, blocks come at once, and there are no strangers. The same holds on
-    a hosted network, but its members are on home links.
+    There is one set for public chains, one for hosted networks and one for local development chains. The last two have
+    shorter times, because gas is free, blocks come at once, and no strangers take part. The times of a hosted network
+    still allow for its members' home internet connections.
     """
     if chain_id == HOSTED_CHAIN:
         return HOSTED_TIMING
@@ -108,10 +120,10 @@ def describe_best_effort(spec: TrainingSpec, chain_id: int, result: SettlementDo
 
 
 def application_seconds(spec: TrainingSpec, clock: CommitteeTiming, duration: int) -> float:
-    """Return how many seconds after a job's start validators wait for trainers to apply, before the first draw.
+    """Return how many seconds validators wait for trainers to apply to a new job, before they give out places by lot.
 
-    An honest trainer downloads and checks the model first, and one that skips this must not have the draw to itself.
-    The wait is at most a tenth of the job's `duration`.
+    An honest trainer downloads and tests the model before it applies. Without the wait, trainers that skip this test
+    would get all the places. The wait grows with the model's size, and is at most a tenth of the job's `duration`.
     """
     model_bytes = spec.frozen_bytes + 4 * spec.parameters
     needed = clock.application_seconds + model_bytes / clock.link_speed

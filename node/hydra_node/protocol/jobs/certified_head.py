@@ -21,7 +21,10 @@ from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 
 LEAD_SEGMENTS = 2
-"""How many segments trainers may work ahead of the last certified step. It bounds what a restart costs them."""
+"""How many segments (runs of steps that validators certify at once) trainers may work ahead of certification.
+
+A restart of the training discards all uncertified steps, so this number bounds the work that trainers can lose unpaid.
+"""
 
 
 class Restart(NamedTuple):
@@ -106,14 +109,18 @@ class CertifiedHead:
         return frozenset(wallet for restart in self.restarts for wallet in restart.launch.expelled)
 
     def is_level_with(self, other: "CertifiedHead") -> bool:
-        """Return whether `other` has the same restarts and the same number of certified steps. Seatings are ignored."""
+        """Return whether `other` records the same progress: the same restarts and the same number of certified steps.
+
+        The two may still differ in which trainers have a place in the job.
+        """
         return self.restarts == other.restarts and self.step == other.step
 
     def is_open_to(self, wallet: str) -> bool:
-        """Return whether the trainer with this `wallet` may take part in training since the latest restart.
+        """Return whether the trainer with this `wallet` may take part in the current run of the job's training.
 
-        A restart can reserve the steps before `opens_at` for the trainers that it names. Nobody may train before the
-        first restart.
+        Validators start each run with a restart that names its first trainers. Any other trainer may take part only
+        once the number of certified steps has reached the restart's `opens_at`. Before the first run, the result is
+        False.
         """
         if not self.restarts:
             return False
@@ -122,8 +129,8 @@ class CertifiedHead:
     def is_due(self, step: int, segment_steps: int) -> bool:
         """Return whether a trainer should work on `step`: it is uncertified, but not too far ahead of certification.
 
-        `segment_steps` is the number of steps that validators certify at once. A swarm that asks for a step that is
-        already certified is a rival branch.
+        `segment_steps` is the number of steps that validators certify at once. If the other trainers ask for a step
+        that is already certified, they have diverged from the certified steps, and that work would not be paid.
         """
         return self.step <= step < self.step_limit(segment_steps)
 

@@ -25,11 +25,22 @@ from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS
 
 PENALTY_SHARE = Fraction(3, 4)
 REPLAYS_PER_PENALTY = Fraction(3, 2)
-"""How many of a trainer's gradients each validator recomputes, on average, while that trainer earns one penalty."""
+"""The factor that sets how often a validator audits a trainer's gradient by recomputing it.
+
+The probability is this factor times the gradient's pay, divided by the stake that a convicted trainer loses (its
+penalty). A cheat is thus expected to be caught by the time it has earned two thirds of what it then loses.
+"""
 EXPOSURE_SHARE = Fraction(1, 4)
-"""The most pay, as a share of the penalty, that may be certified for a trainer while its audit is still running."""
+"""Limits the pay that validators certify for a trainer while they are still auditing its earlier gradients.
+
+The limit is this fraction of the stake that the trainer would lose if it were convicted (see `penalty`). A cheat
+therefore cannot earn much between sending a false gradient and being caught.
+"""
 MAX_BOND_SHARE = Fraction(1, 4)
-"""The part of its own stake that a validator risks for one accusation, unless its operator sets another limit."""
+"""The largest fraction of its own stake that a validator deposits in order to accuse a trainer of cheating.
+
+The deposit (bond) is lost if the accusation is dismissed. A validator's operator can set another limit.
+"""
 
 
 def penalty(stake: int) -> Fraction:
@@ -72,7 +83,10 @@ def longest_segment(step_pay: int, stake: int) -> int:
 
 
 def lowest_stake(spec: TrainingSpec, rate_per_sample: int, segment_steps: int = 1) -> int:
-    """Return the lowest trainer stake, in wei, whose penalty covers the pay for the most work that can be uncertified.
+    """Return the lowest stake per trainer, in wei, at which sabotaging a job costs more than the work that it destroys.
+
+    When a trainer is convicted, all steps that validators have not certified yet are discarded unpaid. The part of the
+    stake that the trainer loses must be at least the pay for those steps.
 
     Args:
         spec: The job's spec.

@@ -144,7 +144,10 @@ def validator_disk_bytes(spec: TrainingSpec, input_bytes: int) -> int:
 
 
 def backlog_steps(spec: TrainingSpec) -> int:
-    """Return the most steps of a job that a validator queues for recomputation. Each needs a checkpoint on disk."""
+    """Return how many of a job's steps may wait at one time for a validator to audit them by recomputing them.
+
+    The validator keeps a checkpoint on disk for each waiting step, so the number is lower for a larger model.
+    """
     return max(_MIN_BACKLOG_STEPS, min(_BACKLOG_BYTES // checkpoint_bytes(spec), _MAX_BACKLOG_STEPS))
 
 
@@ -169,10 +172,11 @@ def audit_overhead(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: floa
 
 
 def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0) -> int:
-    """Estimate the seconds that a validator needs for the longest phase of a vote on a training job.
+    """Estimate the seconds that a validator needs for the longest phase of a vote on a training job's pay.
 
-    Steps are checked while the job runs. A voter that has seen none of them, such as a juror, downloads `input_bytes`
-    of inputs, the step records and a checkpoint, and recomputes only the steps that are accused.
+    The estimate is for the slowest case: a validator that has not followed the job, as in an appeal. It must download
+    `input_bytes` of model and data, the signed records of the steps and a checkpoint. It then recomputes only the steps
+    that somebody has accused of being false.
     """
     download = input_bytes + _record_bytes(spec, spec.min_trainers) + checkpoint_bytes(spec)
     replays = _ACCUSATIONS * step_seconds(spec, samples_per_s, trainers=1)
@@ -184,9 +188,9 @@ def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0)
 def catch_up_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, clock: CommitteeTiming) -> int:
     """Estimate the seconds that a validator needs to check and certify the last steps after the trainers have stopped.
 
-    When trainers stop, they may be two segments ahead. A sponsor could have those for nothing if it made them too
-    costly to check before the work ends, so validators compare this with `closing_seconds`. Checking may take half of
-    the time; the rest is for delayed certificates.
+    Trainers are paid only for steps that are certified before the job's deadline. A sponsor could get the last steps
+    for free by making them too slow to check, so validators decline a job in which this estimate exceeds
+    `closing_seconds`. The result is twice the time for the checks, to allow for delayed transactions.
     """
     lead = min(LEAD_SEGMENTS * segment_steps(spec, terms), spec.steps)
     following = lead * (vector_format(spec).width / clock.link_speed + spec.parameters / PARAMETERS_PER_SECOND)
@@ -204,7 +208,8 @@ def certification_seconds(spec: TrainingSpec, terms: TrainingTerms, clock: Commi
 def shortest_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int, clock: CommitteeTiming) -> int:
     """Return the shortest voting window, in seconds, that a validator with this throughput accepts for a training job.
 
-    The voting window is the time for each phase of a vote. It must suffice for a juror that starts without the inputs.
+    The voting window is the time for each phase of the validators' vote on the pay. It must suffice for a validator
+    that votes only in an appeal, and so must first download the job's model and data (`input_bytes`) and its steps.
     """
     # A committee may certify every step by itself, and the download of every segment may be held up.
     delays = math.ceil(spec.steps / PARALLEL_SEGMENTS) * clock.delay_seconds

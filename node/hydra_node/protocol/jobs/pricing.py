@@ -21,7 +21,10 @@ DETERRENCE_OVERHEAD = Fraction(1, 10)
 MAX_STAKE_SECONDS = 4 * 3600
 """The default stake is at most what a trainer earns in this many seconds."""
 EXPECTED_TRAINERS = 4
-"""The number of trainers expected to share a job's pay, even if the job can start with fewer."""
+"""The fewest trainers among which a job's pay is assumed to be divided when its default stake is chosen.
+
+The stake is not raised above one trainer's expected part of the pay merely to make audits cheaper.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,9 +28,15 @@ from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.system import terminal
 
 MAX_WASTED_OFFERS = 3
-"""How many seats an applicant may turn down in one job. Each offer costs a validator gas."""
+"""How many times a trainer may turn down a place in one job before validators stop offering it one.
+
+The limit exists because each offer is a transaction, for which a validator pays gas.
+"""
 MIN_STAY_SECONDS = 600
-"""A trainer that leaves its seat before the first launch has turned it down, unless it joined at least so long ago."""
+"""The seconds after joining a job from which a trainer may give up its place, before training begins, without blame.
+
+Leaving sooner counts as turning the place down, which a trainer may do only `MAX_WASTED_OFFERS` times in one job.
+"""
 
 _DOMAIN = "peer-binding"
 
@@ -362,8 +368,8 @@ def was_seated(client: ChainClient, job_id: int) -> bool:
 def closing_seconds(duration: int, window: int) -> int:
     """Return how many seconds before a job's deadline trainers stop, so that validators can certify their last steps.
 
-    That is one voting `window`, but at most half of the job's `duration`. The notice after a cancellation is longer.
-    Validators decline a job in which this time does not suffice.
+    The result is `window`, the time for one phase of the validators' vote, but at most half of the job's `duration`.
+    Validators decline a job whose last steps they could not check in this time.
     """
     return min(window, duration // 2)
 

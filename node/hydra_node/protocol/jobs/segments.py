@@ -30,7 +30,10 @@ from hydra_node.protocol.jobs.certified_head import Certification
 from hydra_node.protocol.learning_curve import StepMetrics, to_fixed
 
 MAX_STEP_BYTES = 256 << 10
-"""Bounds a signed step, or a record with its votes, in a swarm of the largest size."""
+"""The most bytes that the signed record of one training step may have, not counting the step's gradient.
+
+The limit leaves room for the signatures and votes of the largest possible number of trainers.
+"""
 
 T = TypeVar("T")
 

@@ -36,7 +36,7 @@ DEFAULTS = {
     SPEECH_ENCODER: "54b6b51a105f95a46517c8fb30533a63ead2bc6a8ba26427143acf5806a5cb96",
     LANGUAGE_MODEL: "606b7ace45ac8a7d8035dbf85fc669cca14f758b9d97f18b002583010d8fcffa",
 }
-"""The digests of the default models in their roles."""
+"""The SHA-256 digest of each default scoring model's role and files, by model name. Validators trust these digests."""
 _MULTILINGUAL_CODES = (
     "ar bg ca cs da de el en es et fa fi fr gl gu he hi hr hu hy id it ja ka ko ku lt lv mk mn mr ms my nl no pl pt ro "
     "ru sk sl sq sr sv th tr uk ur vi zh"

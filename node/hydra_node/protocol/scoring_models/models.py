@@ -32,17 +32,20 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, SPEECH_FRAMES
 
 EMBEDDING_NORM = 512
-"""L2 norm of an embedding before it is rounded to int8."""
+"""The L2 norm to which each embedding vector is scaled before its components are rounded to int8."""
 IMAGE_SIDE = 112
-"""Input size of encoders that accept any."""
+"""The width and height, in pixels, at which a DINOv2 encoder reads images. Other encoders use their configured size."""
 LOG_UNIT = 256
 """The integer units per nat to which a loss is rounded."""
 BUCKETS = (16, 32, 48, 64, 96, 128, 192, MAX_TOKENS)
-"""A sequence is padded to the first of these lengths that holds it. Changing them changes scores."""
+"""The lengths, in tokens, to which a scoring model's input is padded: it gets the shortest one that holds it.
+
+Each length needs a traced graph of its own, so there are few. Changing the lengths changes the scores of items.
+"""
 SPEECH_BUCKETS = (100, 200, SPEECH_FRAMES)
-"""Like `BUCKETS`, for the frames of a recording."""
+"""The lengths, in spectrogram frames, to which a recording is padded: it gets the shortest one that holds it."""
 BATCH_TOKENS = 256
-"""The size of a batch, which affects only speed and memory."""
+"""The number of tokens, with padding, that a scoring model reads in one batch. It affects speed, but no result."""
 _MAX_LOG_UNITS = 2**20
 _MEL_BANDS = 80
 _SILENCE = -60  # decibels below a recording's peak

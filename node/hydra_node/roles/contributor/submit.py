@@ -78,7 +78,10 @@ class PreparedSubmission:
     only_resume: bool = False
 
     def reveal_args(self, cid: str) -> RevealArgs:
-        """Return the Merkle root, the item count and the `cid` of the payload, which the reveal discloses."""
+        """Return the values that a contributor discloses on chain after it has announced a submission by its hash.
+
+        They are the Merkle root of the items, the number of items, and `cid`, the CID of the file that holds the items.
+        """
         return (self.items_root, self.item_count, cid)
 
 
@@ -461,13 +464,15 @@ async def repair_content(host: Host, served: Mapping[Cid, bytes]) -> None:
 def reveal_due_submissions(host: Host, client: ChainClient, campaign: int, after: float = 0) -> None:
     """Disclose the data of those submissions to a campaign that this wallet has announced, but not yet revealed.
 
-    A background node calls this, so that a deposit is not lost if the command that made it has died. Blocking.
+    A contributor loses its deposit unless it reveals in time. A background node therefore calls this, in case the
+    command that announced a submission has died. Blocking.
 
     Args:
         host: The wallet's node, whose folder holds the secret values.
         client: The chain client with the wallet that has paid for the submissions.
         campaign: The campaign's ID.
-        after: The fraction of the campaign's voting window for which a submission is left to its own command.
+        after: How old an announcement must be, as a fraction of the campaign's voting window. The delay gives the
+            command that made the announcement time to reveal the data itself.
     """
     secrets = SecretStore(host.directory / "secrets")
     history = client.history

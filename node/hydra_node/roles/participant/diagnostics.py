@@ -199,7 +199,11 @@ def _check_key(session: Session) -> str:
 
 
 def check_chain(client: ChainClient, session: Session) -> list[Finding]:
-    """Check the contracts, the seeds, the clock skew and the wallet's balances."""
+    """Check the wallet's use of the chain, and return one finding for each check.
+
+    The checks cover the contracts' release, the network's source of random numbers, this machine's clock, the user's
+    limit on fees, and the wallet's balances.
+    """
     return [
         run_check("chain", partial(check_contracts, client.deployment)),
         run_check("seeds", partial(beacon.check_relays, client)),

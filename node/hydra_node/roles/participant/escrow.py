@@ -33,8 +33,11 @@ def appeal_round(session: Session, number: int, round_number: int) -> None:
 async def recovery_for(client: ChainClient, host: "Host", job_id: int, report: Listener) -> Recovery:
     """Return the retry policy with which a long-running command follows job `job_id` through outages.
 
-    While the job runs, the command waits for missing peers indefinitely. If the job has already ended, a person is
-    waiting for its result, so missing peers are an error. No retry happens after the host has restored a backup.
+    If the job is still running, a download that no peer can serve is retried indefinitely. If the job has already
+    ended, such a download fails, because a person is waiting for the result.
+
+    The policy raises `HostRestoredError` instead of retrying if a hosted network's chain has been reset to a backup
+    meanwhile, since `job_id` may then belong to another job.
     """
     job = await Recovery(host.directory, report).run(lambda: asyncio.to_thread(client.escrow.job, job_id))
     rollbacks = client.history.rollbacks

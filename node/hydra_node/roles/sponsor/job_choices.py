@@ -18,9 +18,15 @@ from hydra_node.roles.sponsor.jobs.crowd import Crowd
 QUICK_SECONDS = 3600
 NIGHT_SECONDS = 8 * 3600
 MIN_PASSES_OF_LARGER_MODEL = 3
-"""With fewer passes in a night, a smaller model that finishes its training is the safer choice."""
+"""The passes over the data that a larger model must complete in one night in order to be offered for a night's job.
+
+With fewer, a smaller model that finishes its training is the safer choice. If the plan has fewer passes, those suffice.
+"""
 MAX_EXTRA_PASSES = 2
-"""A night's job takes at most this many times the planned passes, since further ones rarely improve a model."""
+"""The largest factor by which a job that is offered to run overnight multiplies the planned passes over the data.
+
+Further passes rarely improve a model.
+"""
 
 
 class JobChoice(NamedTuple):

@@ -67,9 +67,11 @@ class TrainerOptions:
         return client.currency.at_least("0.1") if client.rpc.host_key is None else 1
 
     def planned_stake(self, client: ChainClient) -> int:
-        """Return how much free stake, in wei, the trainer should have before it joins its next job. Blocking.
+        """Return how much stake that no job has locked, in wei, the trainer should have before its next job. Blocking.
 
-        With `follow`, stake that other jobs hold counts toward `stake`. Tokens that are `owed` are never staked.
+        That is normally the option `stake`. With the option `follow`, the stake that other jobs have locked is
+        subtracted. The result is also lowered if reaching it would take tokens that the wallet holds for other people
+        (`owed`).
         """
         wanted = self.stake
         if self.follow:

@@ -15,7 +15,10 @@ from hydra_node.protocol.jobs.seats import Occupancy
 
 MAX_DOUBLINGS = 4
 FULL_JOB_PATIENCE = 0.2
-"""The fraction of its usual time that a volunteer waits for a place in a job that already has all its trainers."""
+"""How soon a trainer that waits for a place in a job looks for another job, if all places in this one are taken.
+
+It is a fraction of `SeatSearch.patience`, the time that the trainer would wait if the job had a free place.
+"""
 
 
 @dataclass

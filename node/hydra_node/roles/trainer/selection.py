@@ -57,9 +57,9 @@ from hydra_node.system import filesystem
 from hydra_node.system.allocator import release_freed_memory
 
 MAX_PINNED_BYTES = 16 * 10**6
-"""The largest dataset that a trainer downloads whole before it starts.
+"""The size of the largest dataset that a trainer downloads completely before it starts training.
 
-The first batches would touch most of it anyway.
+The first batches would need most of so small a dataset anyway. Of a larger one, each step fetches only what it needs.
 """
 MAX_RETRY_SECONDS = 3600.0
 PAUSE_POLL_SECONDS = 0.25
@@ -422,10 +422,11 @@ def _training_jobs(client: ChainClient, state: State) -> list[int]:
 
 
 def open_jobs(client: ChainClient, identity: Identity, search: SeatSearch) -> list[int]:
-    """Return the IDs of the active training jobs that have work or pay for this wallet, the best first.
+    """Return the IDs of the active training jobs that have work or pay for this wallet, the most urgent first.
 
-    Jobs that this peer has in progress come first, because their quorum may depend on it; then those in which it could
-    get a place, as `search` ranks them; then those that only have pay. It sends no request.
+    First come the jobs in which this peer already trains, because their other trainers may be unable to continue
+    without it. Next are the jobs in which it could get a place, as `search` ranks them. Last are the jobs that it has
+    finished training, and whose pay it awaits. Only locally stored events are read.
     """
     in_progress = []
     unseated = {}
@@ -450,7 +451,12 @@ def open_jobs(client: ChainClient, identity: Identity, search: SeatSearch) -> li
 
 
 def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:
-    """Raise RegistrationError unless a job is open, can pay for `samples`, and needs few enough trainers."""
+    """Check that a job can be trained and paid for, given `samples`, the number of samples in all its steps together.
+
+    Raises:
+        RegistrationError: The job is closed to this wallet, its reward does not cover all samples, or it requires more
+            trainers than can start training together.
+    """
     registration.require_open(client, job_id)
     job = job_state(client.history, job_id)
     terms = training_terms(client.history, job_id)

@@ -62,7 +62,8 @@ _log = logging.getLogger(__name__)
 def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
     """Return the seconds that a slow but honest trainer needs to compute and send one gradient, for use in timeouts.
 
-    The other members' arrival times are no substitute: an empty local batch or a forged gradient takes no time.
+    The time is derived from this machine's own speed, `samples_per_s`. How fast other trainers deliver would be a bad
+    measure, because one that has no samples or forges its gradient delivers at once.
     """
     compute = math.ceil(spec.global_batch / spec.min_trainers) / samples_per_s
     upload = vector_format(spec).width / (spec.min_link_speed / 2)  # validators may take half of the uplink
@@ -113,15 +114,18 @@ class _Participation:
 
 
 class TrainingSession:
-    """Does a trainer's computing in one job: it loads the model, joins the job's swarm, and stores each step on disk.
+    """Does a trainer's computing in one job: it loads the model, trains with the other trainers, and stores each step.
 
-    `Trainer.run` calls its stages in order. The stored steps outlast the process. `monitor` must be running.
+    `Trainer.run` calls its methods in order. The steps are stored on disk, and outlast the process. `monitor` must be
+    running.
 
     Attributes:
         samples_per_s: This machine's speed in the job, within its CPU limit.
-        credited: This trainer's samples in the steps so far, certified or not.
-        stop_reason: Why the trainer has stopped, if it has. Setting it ends the training.
-        needs_seat: Whether the job can be tested only once this trainer has a place in it. See `ChosenJob`.
+        credited: How many samples this trainer has contributed to completed steps, whether or not validators have
+            certified those steps yet.
+        stop_reason: Why the trainer has stopped, or None if it has not. Setting it ends the training.
+        needs_seat: Whether the host withholds the job's samples until this trainer has a place (a seat) in the job, so
+            that its speed can be measured only then.
     """
 
     def __init__(self, host: Host, monitor: JobMonitor, chosen: ChosenJob, options: TrainerOptions) -> None:
@@ -246,10 +250,11 @@ class TrainingSession:
         return True
 
     async def fetch_checkpoint(self) -> None:
-        """Restore the job's last certified training state from this trainer's own journal, before it joins the swarm.
+        """Restore the job's last certified training state from this trainer's disk, before it joins the other trainers.
 
-        If the journal does not have it, a founder of the swarm downloads it from peers. Any other trainer does without,
-        and gets a snapshot from the running swarm.
+        If the state is not on disk, and this trainer is among those with which the training starts or restarts, it
+        downloads the state from peers. A trainer that joins later downloads nothing here, because those that are
+        already training send it their current state.
         """
         part = self._part
         head = part.head
@@ -288,10 +293,11 @@ class TrainingSession:
         part.is_active = False
 
     async def back_off_if_unpaid(self) -> None:
-        """Pause before training again if the swarm left out this trainer's gradients, or other steps were certified.
+        """Pause before training again if this trainer's recent work will not be paid, and otherwise return at once.
 
-        Otherwise a swarm could waste its work again and again. The pause doubles each time, and ends when the
-        validators restart the job.
+        Work is unpaid if the other trainers have left too many of its gradients out of their sums, or if validators
+        have certified other steps than those in which it took part. Without a pause, it could waste its work again and
+        again. The pause doubles each time, and ends early if the validators restart the training.
         """
         if self._is_left_out():
             omitted = self._workload.omitted

@@ -67,7 +67,10 @@ from hydra_node.system.options import require_type
 MIN_DEFAULT_ITEMS = 100
 DEFAULT_SECONDS = 3600
 COPIES = 4
-"""How often a host's disk holds each item: for the page, the validator and the sponsor, and once more as its features.
+"""How many copies of each submitted item are assumed when estimating a campaign's disk use on a network's host.
+
+The host's web page, its validator and the sponsor each store the item, and the features that are computed for scoring
+it count as a fourth copy.
 """
 _ITEMS_PER_CREDIT = 4
 _AUDIO_BYTES_PER_SECOND = 2 * SAMPLE_RATE
@@ -181,9 +184,10 @@ def plan_for_host(
 ) -> Capacity:
     """Choose a campaign's limits on items and submissions so that the host of a hosted network can hold the campaign.
 
-    The host's validator declines a campaign unless its disk could hold the most items that the campaign admits, at
-    their usual size. Fewer items really arrive, but they are stored several times on that same disk. The validator's
-    reservation occupies no space, so the larger of the two amounts decides, and not their sum.
+    The host's memory must suffice for scoring, and its free disk space must cover each of two amounts. One is the most
+    items that the campaign admits, or else the host's validator would decline it. The other is `COPIES` copies of the
+    `wanted` items, which is what will really be stored. The first amount is only checked and never written, so the two
+    are not added.
 
     Args:
         host: The disk space and memory that the host can spare.
@@ -310,15 +314,16 @@ def quote_campaign(
 
 
 def needs_invitations(request: CampaignRequest, empty: Capacity, prompt_count: int, examples: Sequence[Item]) -> bool:
-    """Decide whether a new campaign accepts only invited contributors.
+    """Return whether a new campaign accepts only invited contributors.
 
-    Unless the request says, anybody is admitted only if validators can tell good items from junk and from copies.
+    The request's `invited_only` decides if it is set. Otherwise invitations are needed if the campaign has prompts, or
+    has columns or transcripts that validators cannot check, since strangers could then be paid for junk or copies.
 
     Args:
         request: What the sponsor asks for.
         empty: Provides the campaign's columns, and the sizes of its scoring models.
-        prompt_count: The number of posted prompts.
-        examples: The sponsor's reference set.
+        prompt_count: The number of prompts, such as sentences to read aloud, that the sponsor posts.
+        examples: The sponsor's example items.
 
     Raises:
         InvalidPolicyError: The request admits anybody, but has fewer prompts than an uninvited submission needs.

@@ -18,7 +18,9 @@ from hydra_node.session.session import Session
 
 _KEYS_PER_TRANSACTION = 100
 USUAL_GROUP = 30
-"""The number of people for which a campaign is planned by default, such as a class. One invitation gets such a share.
+"""The number of contributors that a campaign is assumed to have, which is about the size of a school class.
+
+By default, a single invitation allows the campaign's wanted items divided by this number.
 """
 
 

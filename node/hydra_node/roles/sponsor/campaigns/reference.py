@@ -47,8 +47,9 @@ def plan_checks(
     """Decide which languages a new campaign accepts and which pretrained models score it, and say what stays unchecked.
 
     Returns:
-        The accepted language codes, and the models as `locate_models` returns them. Both are empty if a campaign with
-        prompts has too few examples for any check. Speech is the exception, since its quality is measured without any.
+        The accepted language codes, and the models as `locate_models` returns them. Both are empty if contributors
+        answer the sponsor's prompts, and `reference` has too few example answers to compare with. That does not apply
+        to a speech campaign, because the quality of a recording is measured without examples.
     """
     is_unjudged = bool(options.prompts) and is_reference_too_small(view, reference)
     if view.modality == "audio":
@@ -102,7 +103,11 @@ def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], view: Ro
 
 
 def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declared: Sequence[str]) -> UncheckedCases:
-    """Tell the sponsor which columns, classes and languages validators will accept unchecked, and return that decision.
+    """Tell the sponsor, through `note`, which columns, classes and languages validators will accept without a check.
+
+    Returns:
+        The classes, languages and system prompts that decide which items are unchecked, given the sponsor's examples in
+        `reference`.
 
     Raises:
         HydraError: One of the further languages that the sponsor has `declared` is unknown, or the items are not texts.
@@ -133,7 +138,8 @@ def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declare
 def has_unchecked_transcripts(view: RowView, reference: Sequence[Item], *, has_encoder: bool) -> bool:
     """Return whether a campaign collects speech, and at least half of its examples' transcripts are uncheckable.
 
-    They can check a transcript only with an encoder, and only if several of the examples have those same words.
+    Validators can check that a recording matches its transcript only if the campaign has a speech encoder
+    (`has_encoder`), and several of the sponsor's examples in `reference` have that same transcript.
     """
     if view.modality != "audio":
         return False

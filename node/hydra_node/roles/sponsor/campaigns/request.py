@@ -70,7 +70,7 @@ class CampaignRequest(Options):
     """Accept submissions only from invited contributors, or from anybody. Default: open, unless validators cannot
     check a column or there are prompts."""
     max_items: Annotated[int | None, Meta(ge=MIN_ITEMS)] = None
-    """The most items in a submission. Default: by their size."""
+    """The most items in one submission. Default: chosen from the number and size of the wanted items."""
     max_submissions: Annotated[int | None, Meta(ge=MIN_SUBMISSIONS, le=MAX_SUBMISSIONS)] = None
     """The most submissions that the campaign takes. Fees rise steeply toward this number. Default: twice `items`."""
     bond: Amount = ""

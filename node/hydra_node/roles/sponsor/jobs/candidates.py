@@ -206,6 +206,10 @@ class ExportCandidates:
 def open_candidates(
     ipfs: IpfsClient, trained: TrainedModel, home: Path | None = None, *, wants_trained: bool = False
 ) -> Iterator[ExportCandidates]:
-    """Yield the builder of a checkpoint's model and of its baseline, whose folders are deleted on exit."""
+    """Yield an `ExportCandidates`, which chooses between exporting the checkpoint `trained` and its job's baseline.
+
+    The baseline is a simple model that needs no training job. Both models are built in a temporary folder, which is
+    deleted on exit. `ExportCandidates` describes the arguments.
+    """
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as scratch:
         yield ExportCandidates(ipfs, trained, scratch, home, wants_trained)

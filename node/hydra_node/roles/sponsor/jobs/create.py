@@ -124,10 +124,11 @@ def dry_run(session: Session, request: JobRequest) -> Plan:
 
 
 def job_key(request: JobRequest, currency: Currency, sources: list[str]) -> str:
-    """Return the key by which a repeated request finds its job, for a model that is given by name or path.
+    """Hash a job's request into the key by which a repeated request finds the same job, instead of paying for another.
 
-    `sources` stands in for the request's data. It comes from `JobInputs.identities`, so that a changed review of a
-    campaign counts like an edited file.
+    The request's model must be a name or a path, and not an `nn.Module`. `sources`, from `JobInputs.identities`, is
+    hashed in place of the request's `data`. The key thus changes if the sponsor edits a file or keeps other items of a
+    campaign, but not if a contributor withdraws rows.
     """
     # "mlp" is no path. If a folder of that name counted, exporting to it would make the next run pay again.
     inputs = ("data",) if str(request.model) in MODEL_KEYWORDS else ("model", "data")

@@ -27,19 +27,22 @@ from hydra_node.protocol.jobs import estimate
 CROWD_SEATS = 16
 """The most trainers for which a job is planned, unless its sponsor asks for more."""
 MIN_SEATS = 4
-"""The fewest places for trainers that a job offers: one trainer can then fail, and enough remain to bound a false
-gradient.
+"""The fewest trainers that a job admits by default, if that many can come.
+
+With four, one trainer can fail, and enough honest gradients remain to limit the effect of a false one.
 """
 MIN_WORTH = 0.7
-"""A crowd takes at most `1 / MIN_WORTH` times the passes of one machine.
+"""The lowest learning per sample, relative to training on one machine, that a plan for many trainers may have.
 
-Further passes may not make up for a larger batch, because a repeated sample teaches less than a new one. The limit also
-bounds the extra work if only two trainers come.
+Many trainers need a larger batch, from which a model learns less per sample (see `worth`). The job compensates with
+more passes over the data, at most `1 / MIN_WORTH` times as many. Still more passes might not compensate, because a
+repeated sample teaches less than a new one, and they would be wasted work if only two trainers came.
 """
 SHORT_JOB_SECONDS = 600
-"""A job that one core finishes in this time keeps its batch, since opening and settling it take minutes anyway.
+"""The training time on one core up to which a job's batch is not enlarged to suit many trainers.
 
-A sponsor who sets the `seats` expects a crowd, and gets a plan for that crowd however short the job is.
+Such a job would gain little, since opening it and voting on its pay take minutes anyway. If the sponsor sets `seats`,
+the number of trainers, the batch is adapted however short the job is.
 """
 
 _WORTHWHILE_SECONDS = 60  # a job does without the seats that together would save less
@@ -66,11 +69,12 @@ class Crowd(NamedTuple):
     """The trainers that a job is expected to get. It estimates their time for a step, and fits the job's batch to them.
 
     Attributes:
-        links: The network between the trainers.
+        links: The kind of network between the trainers: "home" or "lan".
         samples_per_s: The throughput of one trainer.
         size: The most trainers that can come.
-        smallest_share: The work below which a trainer's share cannot shorten a step, in samples of average cost. That
-            is a micro-batch or, if it takes longer, the costliest sample of a typical batch.
+        smallest_share: The smallest part of a batch that is worth giving to one trainer, in samples of average cost.
+            Dividing the batch further does not shorten a step. It is one micro-batch or, if that takes longer, the
+            costliest sample of a typical batch.
     """
 
     links: LinkKind

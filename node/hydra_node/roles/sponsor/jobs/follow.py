@@ -56,7 +56,10 @@ from hydra_node.session.session import Session
 _log = logging.getLogger(__name__)
 
 TOLERANCE = 0.25
-"""The fraction of the remaining time by which an estimate must be off before it is revised."""
+"""How far a new estimate of a job's end must differ from the displayed one in order to replace it.
+
+It is a fraction of the job's remaining time.
+"""
 MIN_REVISION_SECONDS = 60
 _LEND_A_TAB = 'a confirmed person can open their link on a laptop and press "Start computing"'
 _ASK_A_VOLUNTEER = "if one does not join, `hydra-node volunteer status` on its computer says why"

@@ -57,7 +57,11 @@ class JobInputs(NamedTuple):
     datasets: Mapping[str, CurrentDataset] = MappingProxyType({})
 
     def identities(self) -> list[str]:
-        """Return a name for each source of data that withdrawals do not change, for the idempotency key."""
+        """Return a string that identifies each source of the job's data, for recognizing a repeated request.
+
+        For a file or folder, that is its path. For a dataset, it is `CurrentDataset.identity`, which unlike the CID
+        stays the same when contributors withdraw rows.
+        """
         return [self.datasets[name].identity if name in self.datasets else each for name, each in self.sources.items()]
 
 

@@ -317,15 +317,21 @@ def gather(
     report: Report,
     model: str | Path | None = None,
 ) -> Cid:
-    """Import the files among the sources, and combine all of them. Blocking; raises InvalidDataError.
+    """Combine all of a job's data sources into one dataset in `ipfs`, and return its CID. Blocking.
+
+    Files and folders are imported first, with columns that match those of the other sources.
 
     Args:
         ipfs: Receives the datasets.
-        sources: What `data_sources.resolve` has returned for each name.
+        sources: The path or CID of each source, by the name that the user gave.
         options: How to read files.
         license_name: The license of the files.
         report: Receives what was read, matched and left out.
-        model: The job's model. An export that cannot be trained further is refused before any data is read.
+        model: The job's model. If it is an exported folder that cannot be trained further, it is refused before any
+            data is read.
+
+    Raises:
+        InvalidDataError: A source cannot be read, or the sources do not fit together.
     """
     if model:
         _reject_final_export(model)

@@ -95,7 +95,7 @@ class JobRequest(Options):
     trainers: Annotated[Sequence[str], Flag("--trainer")] = ()
     """Addresses or wallet names of the only trainers that may join. The list is public and final. Default: anyone."""
     links: Literal["home", "lan"] | None = None
-    """The trainers' network. Default: "home", except on a devnet."""
+    """The connections between trainers to plan for: home internet or a LAN. Default: "home", except on a devnet."""
     spec: Annotated[Mapping[str, Any], NO_FLAG] = field(default_factory=dict)
     """Fields of the training spec that replace the planned ones, such as `{"optimizer": {"name": "sgd"}}`."""
     payment: PaymentOptions = field(default_factory=PaymentOptions)

@@ -140,7 +140,10 @@ def update_doubts(ledger: ReviewLedger, campaign: int) -> None:
 
 
 def add_scores(ledger: ReviewLedger, campaign: int, scores: Scores) -> None:
-    """Record a campaign's final scores and pay in the review's database. What they do not list is rejected."""
+    """Record the validators' final scores and pay for a campaign's submissions in the review's database.
+
+    A submission that is missing from `scores` is recorded as unpaid, with all of its items rejected.
+    """
     names = dict(enumerate(scores.reasons))
     with ledger.writing() as database:
         database.execute("UPDATE submissions SET paid_wei = '0' WHERE campaign = ?", (campaign,))

@@ -50,7 +50,10 @@ from hydra_node.system.filesystem import private_directory
 AGREEING_VOTES = 2
 """How many listeners must agree in order to confirm or to drop a clip."""
 UNDECIDED = f"clip NOT NULL AND advice = '' AND decision IS NULL AND max(votes_for, votes_against) < {AGREEING_VOTES}"
-"""The SQL condition for the clips that listeners can still decide about."""
+"""The SQL condition that selects the recordings in the table `items` on which people can still vote.
+
+A validator has accepted such a recording, the sponsor has not decided about it, and too few votes agree so far.
+"""
 _SCHEMA = f"""
 PRAGMA synchronous = FULL;
 PRAGMA foreign_keys = ON;
@@ -102,9 +105,10 @@ class ItemState(StrEnum):
 
 
 class ItemVerdict(StrEnum):
-    """What a listener or the sponsor says about an item. Each verdict but the first two is a reason to drop it.
+    """What the sponsor, or a person who listens to recordings in order to check them, says about a submitted item.
 
-    The reasons are a fixed list, so that the page can tell them to a speaker in the speaker's language.
+    `KEEP` approves the item, and `SKIP` gives no opinion. Every other value is a reason to drop the item. The reasons
+    are a fixed list, so that the host's web page can show them to the contributor in the contributor's language.
     """
 
     KEEP = auto()

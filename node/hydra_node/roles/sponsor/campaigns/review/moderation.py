@@ -15,7 +15,10 @@ from hydra_node.models.huggingface.base_model import locate
 from hydra_node.models.options import Note
 
 MODEL = "unitary/toxic-bert@4d6c22e74ba2fdd26bc4f7238f50766b045a0d94"
-"""The revision for which the thresholds were chosen."""
+"""The Hugging Face name and revision of the default classifier for hate speech and threats.
+
+The revision is fixed, because this module's thresholds were chosen for it.
+"""
 _PASSAGE_TOKENS = 48
 _OVERLAP_TOKENS = 12
 _BATCH_PASSAGES = 16

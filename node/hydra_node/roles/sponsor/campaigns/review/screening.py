@@ -44,7 +44,7 @@ _WAYS_ON = (
 )
 
 Check = Callable[[Sequence[str]], Sequence[Iterable[str]]]
-"""A function that takes texts, and returns for each of them the names of what it has found there."""
+"""A function that searches texts, and returns for each text the kinds of problem found in it, such as "threat"."""
 
 
 def unscreened(delivery: Delivery, ledger: ReviewLedger, screen: ScreeningKind) -> list[sqlite3.Row]:

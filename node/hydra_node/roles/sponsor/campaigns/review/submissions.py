@@ -69,20 +69,23 @@ class ReviewedSubmission:
 
 @dataclass(frozen=True, kw_only=True)
 class ReviewedItem:
-    """One item of a submission.
+    """One submitted item as a campaign's sponsor sees it in the review: its content, and the results of its checks.
 
     Attributes:
         submission: The number of the item's submission.
         index: The item's place in the submission, from 0.
-        state: "kept", "flagged", "withheld", "dropped" or "rejected". Kept and flagged items are in the dataset.
+        state: "kept", "flagged" (for hate speech or threats), "withheld" (for personal data), "dropped" (by the sponsor
+            or by people who have listened to it) or "rejected" (by validators). Only kept and flagged items are in the
+            dataset.
         reason: Why the item was rejected or dropped, or "unchecked" if validators accepted it without the means to
             judge it.
-        flags: What the advisory checks found, such as "hate speech". They do not read rejected items.
-        anomaly: How unlike the reference a validator found the item, or None if its check is missing.
-        check: The doubt about a recording, the listeners' votes, and the corrections with their original values.
+        flags: What the searches for personal data and harmful text found, such as "hate speech". Rejected items are not
+            searched.
+        anomaly: How unlike the sponsor's examples a validator found the item, or None if its check is missing.
+        check: How likely a recording is to be faulty, the votes on it, and any corrections with their original values.
         row: The cells by column after any correction, with a photo as PNG bytes and a recording as 16 kHz int16
-            samples. A stranger wrote them, so print them with `repr`. None for a rejected item that is malformed, and
-            if the submission has not been downloaded, as one that was rejected entirely never is.
+            samples. A stranger wrote them, so print them with `repr`. It is None if the item is malformed, or if its
+            submission has not been downloaded. A submission that was rejected entirely is never downloaded.
     """
 
     submission: int

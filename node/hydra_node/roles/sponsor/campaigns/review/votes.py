@@ -1,11 +1,12 @@
-"""Which clip a listener hears next, and what the listener's vote does.
+"""Assign a campaign's recordings (clips) to the people who check them by listening, and record their votes.
 
-A listener is a person on the host's page, and holds at most one clip at a time. The clip comes with a random *ticket*
-in place of its position, because the chain would tell who recorded a position. A vote must show that ticket, and uses
-it up.
+Such a *listener* uses the host's web page, and has at most one clip at a time. The page identifies the clip by a random
+*ticket*, because its submission's ID would reveal on chain who recorded it. A vote must present that ticket, which is
+valid once.
 
-Listeners hear the doubted clips first. They hear the rest in an order that is random but the same for all, so the share
-of the rest that gets its two votes is a random sample, however much or little people listen.
+Listeners first get the clips that automatic checks suspect of being faulty. The other clips follow in a random order
+that is the same for all listeners. Those that receive enough votes are therefore a random sample, however much or
+little people listen.
 """
 
 import secrets
@@ -20,13 +21,25 @@ from hydra_node.roles.sponsor.campaigns.review.ledger import AGREEING_VOTES, UND
 DOUBTFUL = 0.5
 """The doubt, on a scale from 0 to 1, from which a recording is given to listeners before the others."""
 RANDOM_EVERY = 4
-"""Every so many clips of a listener come from the random order, so that the sample grows even while doubts remain."""
+"""One in this many of the recordings that a person is given to check is chosen at random, instead of by suspicion.
+
+A random sample of the campaign's recordings is thus checked even while suspicious ones are still waiting.
+"""
 RESERVED_SECONDS = 300
-"""How long an assignment keeps further listeners from a clip whose votes it would complete."""
+"""The seconds for which a recording that was given to a person to check counts as having that person's vote.
+
+During that time, the recording is not given to more people than are needed to decide about it.
+"""
 MAX_DAILY_CLIPS = 2000
-"""About four hours of listening. A script could otherwise copy or drop a whole campaign within the hour."""
+"""The most recordings of one campaign that a person is given to check in 24 hours: about four hours of listening.
+
+Without a limit, a script could download or vote down all of a campaign's recordings within an hour.
+"""
 MAX_DAILY_SKIPS = 200
-"""This is lower, because the sponsor sees a listener's votes, but not its skips."""
+"""The most recordings of one campaign that a person who checks them may skip, without voting, in 24 hours.
+
+It is lower than `MAX_DAILY_CLIPS`, because the sponsor sees a person's votes, but would not notice skips.
+"""
 _DAY_SECONDS = 86_400
 _HELD_CLIP = """SELECT ticket, payload, item FROM votes CROSS JOIN submissions USING (campaign, submission)
 WHERE campaign = ? AND listener = ? AND verdict IS NULL AND NOT is_withdrawn"""
@@ -98,10 +111,13 @@ def assign_clip(ledger: ReviewLedger, listener: ClipListener) -> AssignedClip | 
 
 
 def cast_vote(ledger: ReviewLedger, listener: ClipListener, ticket: str, verdict: ItemVerdict) -> None:
-    """Record a vote on the clip that a listener holds. If the clip has been decided meanwhile, the vote is a skip.
+    """Record a person's `verdict` on the recording that `assign_clip` has given them with this `ticket`.
+
+    If other votes or the sponsor have decided about the recording meanwhile, the vote is stored as a skip, and does not
+    count.
 
     Raises:
-        HydraError: The ticket is not that of the listener's current clip.
+        HydraError: The ticket is not that of the person's current recording.
     """
     with ledger.writing() as database:
         held = database.execute(

@@ -64,11 +64,17 @@ class RunFolder:
         save_record(self._file("early-stopping.json"), is_wanted)
 
     def has_named_model(self) -> bool:
-        """Return whether the sponsor has named the model, and so gets that one even if the baseline is better."""
+        """Return whether the sponsor chose which model to train, instead of leaving it at "auto".
+
+        The trained model is then exported even if the simple baseline model scores better.
+        """
         return self._file("named-model.json").exists()
 
     def set_named_model(self) -> None:
-        """Record that the sponsor has named the model, so that the baseline is never exported in its place."""
+        """Record that the sponsor chose which model to train, instead of leaving it at "auto".
+
+        The trained model is then exported even if the simple baseline model scores better.
+        """
         save_record(self._file("named-model.json"), True)
 
     def unmeasured(self, spec: TrainingSpec) -> list[int]:

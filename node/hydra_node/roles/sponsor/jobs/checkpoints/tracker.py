@@ -63,16 +63,18 @@ def next_due(latest: int, spacing: int) -> int:
 
 
 def steps_to_try(due: int, head: int, saved: Collection[int], *, spacing: int, interval: int) -> list[int]:
-    """Return the steps at which to look for the next checkpoint, the most suitable first.
+    """Return the steps whose training state the sponsor should try to download as its next checkpoint, the best first.
 
-    A state that validators have saved is one download. Any other also takes each step since a saved one.
+    Steps at which validators have saved a state are preferred, because such a state is a single download. Any other
+    state must be rebuilt from an earlier one and the gradients of all steps since. An empty list means to wait until
+    validators save a suitable state.
 
     Args:
-        due: The earliest step that is of use, which is at most `head`.
-        head: The number of certified steps.
+        due: The earliest step at which the next checkpoint is wanted. It is at most `head`.
+        head: The number of steps that validators have certified.
         saved: The steps of the states that validators claim to have saved.
-        spacing: The intended steps between this machine's checkpoints.
-        interval: The fewest steps between the validators' own.
+        spacing: The intended number of steps between this machine's checkpoints.
+        interval: The fewest steps between two states that validators save.
     """
     cheap = sorted(step for step in saved if due <= step <= head)
     if interval > spacing:
