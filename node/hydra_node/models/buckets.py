@@ -24,7 +24,10 @@ TRACED_TENSORS = 4200  # parameter tensors times buckets, which take some tens o
 SMALL_MODEL_PARAMETERS = 1_000_000  # below which tracing takes longer than any padding that it could save
 MIN_BUCKET_SAVING, AMPLE_BUCKET_SAVING = 0.005, 0.05  # of a trainer's time
 PREPARING_PARAMETER_TOKENS = 2e8
-"""Training, in parameters times tokens, that takes as long as all machines need to prepare one tensor of a bucket."""
+"""The time that one more micro-batch shape adds to a job's start, for each parameter tensor of the model.
+
+The unit is the time to train one parameter on one token, so that this delay can be compared with the training time.
+"""
 MIN_LENGTH = 8  # a convolution or a pooling layer may need a few elements
 SIMULATED_SAMPLES = 4096
 MAX_SIMULATED_SHARE = 128  # larger local batches fill the same shapes

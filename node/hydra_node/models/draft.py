@@ -37,14 +37,17 @@ IGNORE_INDEX = -100
 class FrozenEmbeddings(NamedTuple):
     """The embeddings that a pretrained classifier computes for some rows before training, used to fit the baseline.
 
-    An embedding is the mean of the model's last hidden state over the tokens or positions of one row.
+    An embedding is the mean of the model's last hidden state over the tokens or positions of one row. The baseline is a
+    logistic regression on these embeddings, which the trained model has to beat.
 
     Attributes:
         rows: The indices of the rows in the sponsor's dataset, of shape (N,).
         values: The embeddings, of shape (N, width).
-        inverse_penalty: The `C` of the logistic regression that cross-validation on the training rows has preferred.
-        probe: The weight (classes, width) and the bias (classes,) of that regression, fitted on all training rows among
-            `rows`. None if the model numbers its classes differently than the dataset may.
+        inverse_penalty: The regression's regularization (scikit-learn's `C`), chosen by cross-validation on the
+            training rows.
+        probe: The regression's weight (classes, width) and bias (classes,), fitted on all training rows among `rows`.
+            None if the model keeps its earlier classification head, whose order of classes may differ from the
+            dataset's.
     """
 
     rows: Indices

@@ -125,10 +125,12 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
 
 
 def affordable_tokens(drafted: Draft) -> float:
-    """Return the most tokens that a micro-batch may have when its gradient is compared with PyTorch's.
+    """Return the most tokens in a micro-batch that the sponsor's machine can afford to run in PyTorch.
 
-    PyTorch keeps all activations, so a long text on a large model would take far more memory than any trainer needs. A
-    program must therefore have at least one micro-batch shape within this limit.
+    Before a job starts, its traced gradient is compared with PyTorch's. PyTorch keeps all activations, so a long text
+    on a large model would take far more memory than any trainer needs. The job must therefore trace at least one
+    micro-batch shape within this limit. The result is infinite for a sponsor's own module, whose samples cannot be
+    shortened.
     """
     if isinstance(drafted.recipe, ModuleRecipe):
         return math.inf  # its labels may refer to positions, so its samples cannot be cut

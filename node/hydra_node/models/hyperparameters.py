@@ -15,7 +15,10 @@ from hydra_node.models.options import TrainingOptions, check_overrides
 from hydra_node.models.recipe import Task
 
 TRAFFIC_TARGET = 8e9
-"""Bytes of gradients per trainer above which the default batch size grows, to take fewer steps."""
+"""The bytes of gradients that one trainer should send in a whole job.
+
+Each step sends one gradient. If a job would send more, its default batch size is doubled, so that it takes fewer steps.
+"""
 MIN_STEPS = 50
 MAX_DEFAULT_EPOCHS = 20
 MAX_DEFAULT_BATCH = 512

@@ -22,7 +22,10 @@ from hydra_node.system.memory import MEMORY_SHARE, USABLE_SHARE
 
 MIN_COMPACT_SIZE = 1 << 12  # smaller matrices would save next to nothing
 JOB_SHARE = MEMORY_SHARE * USABLE_SHARE
-"""The fraction of a machine's nominal memory that a job may use. A deployment's ceiling uses the same."""
+"""The fraction of a machine's advertised memory, such as 8 GB, that a job may use.
+
+Validators apply the same fraction to the network's memory limit when they decide whether a job is too large.
+"""
 
 
 @dataclass(frozen=True)

@@ -63,7 +63,7 @@ class TrainingOptions(Options):
     seed: Annotated[int, Meta(ge=0, le=2**32)] = 1
     """Random seed for shuffling and dropout."""
     browsers: bool = False
-    """Plan for the phones behind a gateway, which need larger steps. Speech admits them anyway."""
+    """Use larger steps, so that browsers on phones can help to train. A speech job admits browsers anyway."""
 
     def _validate(self) -> None:
         if self.lora is not None:

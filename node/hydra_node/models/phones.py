@@ -26,9 +26,10 @@ SHARED_LINK_SPEED = 100e6 / 8  # bytes per second, which reach the gateway from 
 
 
 def max_rows(share: float) -> int:
-    """Return the most samples in a micro-batch of a job for browsers, so that a step has enough to hand out.
+    """Return the most samples in a micro-batch of a job that browsers help to train.
 
-    `share` is the number of samples that one trainer computes in an optimizer step.
+    A trainer hands its micro-batches out to browsers, so they must be small enough that each step has MIN_MICRO_BATCHES
+    of them. `share` is the number of samples that one trainer computes in an optimizer step.
     """
     return max(1, int(share / MIN_MICRO_BATCHES))
 

@@ -37,7 +37,10 @@ class Membership:
     proxy: str = ""
 
     def pass_for(self, peer_id: PeerId) -> bytes:
-        """Return the proof, shown in handshakes, that `peer_id` belongs to this member: its key and signature."""
+        """Return the *pass* with which the peer `peer_id` proves in handshakes that this member runs it.
+
+        The pass is the member's public key, followed by the member's signature of the peer ID.
+        """
         return self.member.public_key + self.member.sign(peer_id.encode(), domain=_DOMAIN)
 
 

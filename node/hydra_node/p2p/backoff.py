@@ -49,6 +49,10 @@ class Backoff:
         return 0.0 if failure is None else max(0.0, failure.retry_at - now)
 
     def error_since(self, peer_id: PeerId, moment: float) -> PeerUnreachableError | None:
-        """Return the error of a dial that failed since `moment`, so that callers queued behind it can share it."""
+        """Return the error of the peer's latest dial if that failed at or after the time `moment`, and otherwise None.
+
+        A task that has been waiting for another task's dial since `moment` can raise this error instead of dialing
+        again.
+        """
         failure = self._failures.get(peer_id)
         return failure.error if failure is not None and failure.at >= moment else None

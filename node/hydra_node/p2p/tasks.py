@@ -101,7 +101,10 @@ async def in_background(*work: Coroutine[Any, Any, None]) -> AsyncIterator[list[
 
 
 MAX_THREADS = 64
-"""Threads for `asyncio.to_thread`. A few long transfers would occupy the default of cores + 4 and stall the node."""
+"""The most threads that run calls of `asyncio.to_thread`.
+
+Python's default is the number of cores plus 4. A few long transfers would occupy all of those, and stall the node.
+"""
 
 
 def run(main: Coroutine[Any, Any, _T]) -> _T:

@@ -72,9 +72,11 @@ def describe_readers(client: ChainClient) -> str:
 
 
 def possession_tag(job_id: int, cid: Cid, account: str) -> str:
-    """Return the name of the block store tag that records that `account` has proved to possess the file `cid`.
+    """Return the name of the pin with which a validator records that `account` has proved that it has the file `cid`.
 
-    A validator sets this tag for the inputs of a job, which also keeps the file from being garbage collected.
+    On a hosted network, a member must prove that it has a file before it may use the file in the job or campaign
+    `job_id`. Otherwise it could gain access to another member's data by naming its CID. The named pin (see
+    `blockstore.tags`) also keeps the file from being garbage collected.
     """
     return f"inputs/{job_id}/{cid}/{account}"
 

@@ -19,9 +19,9 @@ _CACHED_TAGS = 65_536
 
 
 def node(name: str, file: Cid) -> dag.Node:
-    """Return the dag-cbor node of a tag.
+    """Return the dag-cbor document of a *tag*, a named pin that links to `file`.
 
-    Storing and pinning it keeps `file` under `name`, independently of other pins.
+    While the document is stored and pinned, garbage collection keeps `file`, even if other users of the file unpin it.
     """
     return {"tag": name, "file": file}
 

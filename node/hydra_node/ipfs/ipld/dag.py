@@ -18,7 +18,10 @@ Node: TypeAlias = Union[bool, int, float, str, bytes, Cid, "list[Node]", "dict[s
 """A value that dag-cbor can encode: what JSON can, and also bytes and links to other blocks."""
 
 MAX_VALUES = 1_000_000
-"""The most values in a node. The largest submission's entry in a manifest has fewer: two for each accepted item."""
+"""The most values, such as numbers and strings, that are decoded from one dag-cbor block.
+
+It leaves room for a dataset's description of the largest submission, which has two values for each accepted item.
+"""
 MAX_CONTAINERS = 150_000
 """The most lists and maps in a node. Python's garbage collector stops all threads while it visits them."""
 MAX_DEPTH = 32

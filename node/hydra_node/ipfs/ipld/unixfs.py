@@ -115,7 +115,7 @@ LINKS_PER_NODE = 174
 MAX_DIRECTORY_BYTES = 256 * 1024
 """Maximum total size of a directory's names and CIDs. Kubo shards larger directories (HAMT), which are refused."""
 MAX_DEPTH = 16
-"""Maximum depth of a file's DAG. 174^7 leaves already exceed any disk."""
+"""The most levels in a file's tree of blocks. With the usual 174 links per block, 7 levels already exceed any disk."""
 # These two bound the size of a file's blocks, or padding would defeat every limit on the size of its content.
 _MAX_OVERHEAD = 4
 _SPARE_BYTES = 64 * 1024
@@ -264,7 +264,8 @@ def _put_node(put: Put, links: Sequence[Link], message: Any) -> UnixfsEntry:
 def require_unixfs(cid: Cid) -> Cid:
     """Return `cid` if its format is that of a file or a directory. Raises MalformedNodeError for a dag-cbor document.
 
-    Pinning such a CID is safe in that it cannot bring along documents whose shape nobody has checked.
+    Call this before pinning a CID that another party has named. A file or directory cannot link to dag-cbor, so pinning
+    it never downloads a dag-cbor document, which could have any structure.
     """
     if cid.codec is Multicodec.DAG_CBOR:
         raise MalformedNodeError(f"{cid} is a {cid.codec.name} node", expected="a UnixFS file or directory")

@@ -110,7 +110,11 @@ class BlockService:
 
 
 class PipedClient(IpfsClient):
-    """The IPFS client inside a sandbox. It reads and adds content through the parent's client, with its timeouts."""
+    """The IPFS client of a sandboxed process, which has no network access.
+
+    It sends each request through a pipe to the parent process, which checks the request and carries it out with its own
+    client. The parent's timeouts apply, so the methods ignore `timeout`.
+    """
 
     def __init__(self) -> None:
         super().__init__("the sandbox's pipe")
@@ -124,9 +128,9 @@ class PipedClient(IpfsClient):
         _ask(_Put(codec, list(blocks.values())))
 
     def pin(self, cid: Cid, *, max_bytes: int = 0, timeout: float | None = None) -> None:
-        """Have the parent process pin `cid`, which must be one of the job's named pins.
+        """Have the parent process pin `cid`, which must be a tag (a named pin; see `blockstore.tags`) of the job.
 
-        The other arguments are ignored.
+        `max_bytes` and `timeout` are ignored.
         """
         _ask(_Pin(bytes(cid)))
 

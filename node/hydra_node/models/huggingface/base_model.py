@@ -28,9 +28,12 @@ _HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "*.codes", "model*.safete
 _WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
 DEFAULT_LORA_RANK = 8
 SPEECH_LORA_RANK = 16
-"""The default LoRA rank for Whisper. It is higher, since a new language is more to learn than a new task."""
+"""The default LoRA rank for Whisper. It exceeds that of other models, since a new language is much to learn."""
 SMALL_MODEL = 5_000_000
-"""The number of parameters up to which a job trains all weights by default, because sending them is cheap."""
+"""The number of parameters up to which a job trains all weights by default, instead of LoRA adapters.
+
+The whole gradient of so small a model is cheap to send between trainers.
+"""
 MAX_WIDENED_BYTES = 1 << 29
 """The largest checkpoint that is converted to float32 on loading. A larger one stays in 16 bits, mapped from disk."""
 _HALF_TYPES = {"BF16": torch.bfloat16, "F16": torch.float16}

@@ -9,7 +9,13 @@ from hydra_node.system.terminal import pluralize
 
 
 class ClassifierOutputs(NamedTuple):
-    """The classes of a classifier: those that its `saved` classification head has, and its `outputs` in the job."""
+    """The class names of a pretrained classifier, before a job and in it.
+
+    Attributes:
+        saved: The classes of the classification head in the pretrained model's files. Empty if it has none for the
+            task.
+        outputs: The classes that the job trains, in the order of the model's logits.
+    """
 
     saved: tuple[str, ...]
     outputs: tuple[str, ...]

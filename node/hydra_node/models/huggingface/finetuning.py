@@ -1,4 +1,4 @@
-"""Prepare a job that fine-tunes a transformers model, or trains one from scratch. `draft` tells the whole story.
+"""Prepare a job that fine-tunes a transformers model, or trains one from scratch. Start reading at `draft`.
 
 `check_export` rehearses the export of all but the weights, so that nobody pays to train a model that would not load.
 

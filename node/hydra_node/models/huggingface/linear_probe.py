@@ -24,7 +24,10 @@ A layer that is already sure of its training samples sends almost no gradient in
 as they are (Tomihari and Sato 2024, arXiv 2405.16747).
 """
 FEATURE_NOISE = 0.03
-"""The relative error of its inputs that an output layer must tolerate. Rounding and the first steps both cause some."""
+"""The relative error in its input features that a fitted output layer must tolerate. It sets the least L2 penalty.
+
+The features change slightly after the fit, because trainers round them and the first steps update the model.
+"""
 
 
 class LinearLayer(NamedTuple):

@@ -38,7 +38,11 @@ from hydra_node.models.options import Note
 
 MAX_FITTED, MAX_SCORED = 4096, 1000  # samples
 MAX_OPERATIONS = 10**13
-"""Limits the forward passes to about a minute on a laptop. A limit on time would make the result vary between runs."""
+"""The most floating-point operations to spend on the features to which a classifier's output layer is fitted.
+
+They take about a minute on a laptop, and determine how many samples are used. A limit in seconds would make the result
+vary between runs.
+"""
 MIN_SAMPLES_PER_CLASS = 2  # on average
 _SORTED_TEXTS = 512
 _PHOTOS_AT_ONCE = 4

@@ -256,7 +256,12 @@ class InboundPayload:
         self.left = size
 
     def read_into(self, buffer: Buffer) -> None:
-        """Fill `buffer`. Raises PeerDisconnectedError, or ValueError when reading past the end of the payload."""
+        """Fill the whole writable `buffer` with the payload's next bytes, and block until they have arrived.
+
+        Raises:
+            PeerDisconnectedError: The connection ends first.
+            ValueError: The buffer is larger than the rest of the payload.
+        """
         view = memoryview(buffer).cast("B")
         if len(view) > self.left:
             raise ValueError(f"cannot read {len(view)} bytes: the payload has {self.left} left")

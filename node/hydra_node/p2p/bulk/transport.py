@@ -61,9 +61,13 @@ log = logging.getLogger(__name__)
 
 
 CHUNK_TIMEOUT = 60.0
-"""Seconds allowed per chunk of at most 1 MiB. A slower peer is unusable."""
+"""The seconds in which a peer must acknowledge one chunk, of at most 1 MiB, of a large payload, or the send fails."""
 CHUNK_SECONDS = 1.5
-"""The targeted time per chunk: long against a round trip, and short against the failure detector's timeout."""
+"""The seconds that one chunk of a large payload should take on an ordinary connection. Chunks are sized to match.
+
+Each chunk waits for an acknowledgment, so it should last much longer than a round trip. It also delays other messages,
+so it must be much shorter than the silence after which a peer counts as failed.
+"""
 MIN_CHUNK = 64 * 1024
 FIRST_CHUNK = 256 * 1024
 MAX_CHUNK = 1024 * 1024
@@ -182,11 +186,18 @@ def _take(buffers: deque[Buffer], size: int) -> bytes:
 
 DIAL_TIMEOUT = 3.0
 CONNECT_SLACK = 0.1
-"""Seconds that a TCP connect may take beyond two round trips. A home router drops it silently, so waiting is futile."""
+"""The seconds, beyond two round trips, to wait for a peer's port for large payloads to accept a TCP connection.
+
+A home router drops such an attempt without an answer, so waiting longer would only delay the payload, which can also
+take the peers' ordinary connection.
+"""
 TICKET_TIMEOUT = 10.0
 MAX_TICKETS = 256
 REDIAL_DELAY = 300.0
-"""Seconds before an unreachable bulk port is dialed again."""
+"""The seconds before a peer's port for large payloads is dialed again after a failure.
+
+Meanwhile, payloads take the two peers' ordinary connection.
+"""
 
 
 class _Channel:

@@ -23,7 +23,7 @@ from hydra_node.p2p.transport.rate_limit import COOKIE_SIZE
 ID_SIZE = 20
 MAX_DATAGRAM = 8192
 MAX_NODES = 16
-"""Maximum contacts per response."""
+"""The most nodes that one DHT response lists."""
 DOMAIN = "dht-answer/1"
 
 Address = tuple[str, int]
@@ -35,7 +35,10 @@ Key = Annotated[bytes, msgspec.Meta(min_length=PUBLIC_KEY_SIZE, max_length=PUBLI
 Signature = Annotated[bytes, msgspec.Meta(min_length=SIGNATURE_SIZE, max_length=SIGNATURE_SIZE)]
 
 CLIENT_ID = bytes(ID_SIZE)
-"""Sender ID of a node in client mode, which is unreachable and must stay out of routing tables."""
+"""The all-zero node ID that a node puts in its DHT requests if others must not add it to their routing tables.
+
+A node uses it when it cannot be reached, or runs only briefly.
+"""
 
 
 class Contact(msgspec.Struct, frozen=True, array_like=True):

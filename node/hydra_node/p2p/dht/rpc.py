@@ -43,7 +43,7 @@ log = logging.getLogger(__name__)
 
 
 K = 16
-"""Kademlia's k: the size of a bucket."""
+"""Kademlia's k: the most nodes in one bucket of the routing table, which covers one range of node IDs."""
 MAX_IN_BUCKET = 2
 MAX_IN_TABLE = 10
 COOLDOWN_SECONDS = 10.0
@@ -98,9 +98,9 @@ class RoutingTable:
         return True
 
     def add(self, contact: Contact) -> bool:
-        """Add a node that has just responded, unless its subnet has too many already.
+        """Add a DHT node that has just responded, unless the table already has too many nodes of its subnet.
 
-        Return whether it is a new one.
+        Return True if the node is new to the table, and False if it was known, also at another address, or is refused.
         """
         self._suspects.pop(contact.address, None)
         if self.touch(contact):
@@ -158,7 +158,7 @@ RECORDS_BUDGET = 6144
 REQUEST_SECONDS = 2.0
 MAX_PENDING = 1024
 MAX_ATTEMPTS = 3
-"""Transmissions of a request before the node is considered dead, since packet loss is routine."""
+"""How often a DHT request is sent before the silent node is removed from the routing table. UDP often loses one."""
 MAX_CACHED = 4096
 _UNPROVEN = "unproven"
 """The one subnet of all records that come without a cookie. A forger could otherwise claim a new subnet for each."""

@@ -57,7 +57,10 @@ REPLICAS = 8
 ALPHA = 6
 MIN_STRAGGLER_WAIT = 0.05
 MAX_STRAGGLER_WAIT = 0.25
-"""Seconds after which a query frees its slot, so that fake contacts cannot stall a lookup."""
+"""The seconds after which a DHT lookup stops waiting for a node's response, and asks another node as well.
+
+Only a few queries run at once, so fake nodes that never respond could otherwise stall the lookup.
+"""
 
 Query = Callable[[Contact], Coroutine[Any, Any, Response | None]]
 
@@ -226,13 +229,16 @@ class _PendingQueries:
 
 NEW_CONTACTS_PER_PASS = 3
 INITIAL_DELAY = 1.0
-"""Seconds until the next pass after one that discovered new neighbors."""
+"""The seconds between two searches for this node's neighbors in the DHT, if the first has found new ones.
+
+The delay doubles after each search that finds none.
+"""
 MAX_RETRY_DELAY = 5.0
-"""Maximum seconds between attempts while no node responds."""
+"""The most seconds between two attempts to join the DHT, while no other node responds."""
 FIRST_RETRY_DELAY = 0.25
 REFRESH_INTERVAL = 30.0
 PINGS_PER_BUCKET = 4
-"""Unknown nodes pinged per bucket during a refresh."""
+"""The most unknown nodes to ping when one bucket of the routing table is refreshed. Those that respond are added."""
 MAX_REFRESH_BUCKETS = 24
 
 
@@ -424,11 +430,21 @@ STATE_FILE = "dht.json"
 MAX_FOUND = 512
 MAX_LOADED_CONTACTS = 64
 MAX_HANDED_OVER = 256
-"""The most records that a new contact is sent, since anybody can become one. Publishers repeat the others in time."""
+"""The most stored records that this node copies to a newly found DHT node whose ID is close to their keys.
+
+Anybody can join the DHT, so this traffic must be limited. The node gets the other records when their publishers next
+republish them.
+"""
 REPUBLISH_SECONDS = 20.0
-"""The first interval for republishing a record, short since a new network changes fast. It doubles up to TTL / 3."""
+"""The seconds after which a new DHT record is first republished, which is soon because a new network changes fast.
+
+The interval then doubles each time, up to a third of the record's lifetime.
+"""
 SEQUENCE_MARGIN = 60_000
-"""How far the sequence number (in milliseconds) may have advanced since it was last saved."""
+"""What a restarted node adds to the saved sequence number of its DHT records, so that new records replace its old ones.
+
+Sequence numbers follow the clock in milliseconds, and the last run may have used higher ones after it last saved.
+"""
 
 
 def load_state(state_file: Path) -> tuple[list[Address], int]:

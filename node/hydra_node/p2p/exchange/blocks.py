@@ -54,7 +54,7 @@ PROVIDER_TTL = 3600.0
 FETCH_SECONDS = 30.0
 REQUEST_SECONDS = 15.0
 HEDGE_SECONDS = 1.0
-"""Time without progress after which another peer is asked as well."""
+"""The seconds to wait for a requested block that is not arriving, before another peer is asked for it as well."""
 FIRST_RETRY_SECONDS = 0.25
 MAX_RETRY_SECONDS = 4.0
 PIN_POLL_SECONDS = 0.2
@@ -62,13 +62,16 @@ _PINS_PER_POLL = 500
 MAX_BANS = 4096
 BAN_SECONDS = 30 * 86_400.0
 ABSENCE_SECONDS = 300.0
-"""How long a peer that could not be reached, or did not answer in time, is asked after the others."""
+"""For how many seconds a peer that was unreachable or timed out is asked for blocks only after the other peers."""
 MAX_PARENTS = 65536
 _LINKS_PER_TURN = 256
 MAX_FALLBACK_PEERS = 16
 LOOKUP_SECONDS = 10.0
 MIN_PROGRESS = 32 * 1024
-"""Bytes per second from a provider at which it is not hedged, since duplicates would only load other slow uplinks."""
+"""While a requested block arrives at more than this many bytes per second, no further peer is asked for it.
+
+A duplicate request would only load another peer's slow uplink.
+"""
 
 
 class BlockExchange:
@@ -416,13 +419,20 @@ DISCOVERY_SECONDS = 2.0
 STALL_POLL_SECONDS = 0.5
 STALL_SECONDS = 15.0
 LAST_BLOCKS_SECONDS = 3.0
-"""Replaces STALL_SECONDS once every missing block has been requested, since a source may sit on its last ones."""
+"""The seconds without progress after which a download from many peers ends, once all its blocks have been requested.
+
+This is shorter than STALL_SECONDS, so that one peer that never delivers its last blocks causes little delay. The caller
+then fetches those blocks one by one.
+"""
 TURN_SECONDS = 10.0
-"""How long a download uses one peer while it is at MAX_SOURCES, so that slow peers cannot shut out a fast one."""
+"""The seconds after which a download stops using a peer, if it is already using the most peers (MAX_SOURCES).
+
+That makes room for another peer, so slow peers cannot keep a fast one out.
+"""
 MAX_REFUSALS = 20
-"""Refused requests in a row after which a download stops using a peer."""
+"""A download stops using a peer that is busy, or lacks the requested block, this many times in a row."""
 PAUSE_SECONDS = 0.02
-"""The pause after a refusal, which grows with each further one."""
+"""The seconds that a download waits after a peer was busy or lacked a block, for each such answer in a row."""
 
 
 class _Download:

@@ -13,10 +13,16 @@ from hydra_node.p2p.errors import PeerError
 log = logging.getLogger(__name__)
 
 LEASE_SECONDS = 1200
-"""How long a mapping outlives a process that was killed."""
+"""The seconds for which the router is asked to forward a port. A running node renews the request in time.
+
+If the process is killed, the router closes the port by itself after at most this long.
+"""
 DISCOVERY_MS = 1000
 OTHER_PORTS = 3
-"""Random external ports to try if another machine in the home has taken this node's number."""
+"""How many random external ports to ask the router for, if it refuses the one with this node's own port number.
+
+That happens if the router already forwards that port to another machine.
+"""
 _DYNAMIC_PORTS = range(49152, 65536)
 _PERMANENT = 0
 

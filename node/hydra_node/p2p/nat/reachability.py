@@ -156,9 +156,10 @@ class Reachability:
         return Message(msgspec.msgpack.encode(DialBackResult(host, failure[:MAX_FAILURE_TEXT], self._relays)))
 
     def disconnected(self, peer_id: PeerId) -> None:
-        """Repeat the reachability check at once if the disconnected peer was one of those that performed it.
+        """Test again at once how this node can be reached, if the disconnected peer took part in the latest test.
 
-        That peer may have been this node's relay, or the router may have a new address.
+        That peer may have been this node's relay, or the connection may have closed because the router has a new
+        address.
         """
         if any(report.at.peer_id == peer_id for report in self.reports):
             self._lost.set()

@@ -48,7 +48,10 @@ REQUEST_SECONDS = 30.0
 FIRST_RETRY_SECONDS = 1.0
 MAX_RETRY_SECONDS = 300.0
 MAX_FOLLOWED = 32
-"""Concurrent dials that other peers have asked for. Further peers stay on their circuits until they retry."""
+"""The most relayed peers that this node dials at once because they have asked for a direct connection.
+
+Further peers are refused as busy, and keep using their relay until they ask again.
+"""
 _HOME_PREFIX_BITS = {4: 32, 6: 64}
 
 PUNCH_SECONDS = 5.0

@@ -23,7 +23,10 @@ log = logging.getLogger(__name__)
 
 PROTOCOL = "members/1"
 HOLD_SECONDS = 120.0
-"""How long the host holds a request while nothing changes."""
+"""The most seconds for which a hosted network's host delays its answer to a request for the member list.
+
+The host answers as soon as its list differs from the requester's copy (long polling).
+"""
 PAUSE_SECONDS = 0.25  # so that a host which answers at once cannot keep a member busy
 _ENTRY = struct.Struct(f"{PUBLIC_KEY_SIZE}s42s?")  # the key, the account as text, and whether it is the host's
 

@@ -46,9 +46,10 @@ PEER_TTL = 3600.0
 MAX_RELAY_CANDIDATES = 32
 RELAY_SPEED = 2e6  # bytes per second that a peer relays for others, by default
 BLOCKS_PROTOCOL = "blocks/1"
-"""The protocol for fetching blocks, and the only one that works between different releases of Hydra.
+"""The protocol for fetching IPFS blocks, and the only one that works between different releases of Hydra.
 
-Claiming pay on an older release's network needs the document that lists its rewards.
+It must, so that a user who has upgraded can still download the list of rewards that is needed to claim pay on a network
+that runs an older release.
 """
 _PORT_FILE = "port.json"
 _PORT_TRIES = 20
@@ -184,9 +185,10 @@ class PeerNode:
         return self.transport.owner_of(peer_id)
 
     def origin(self, peer_id: PeerId) -> str:
-        """Return the name of the upload queue for a peer. Peers with the same name share one turn at the bandwidth.
+        """Return the name of the queue in which uploads to a peer wait. Under an upload limit, the queues take turns.
 
-        This is the peer's `subnet`, except that each peer on this machine has a queue of its own.
+        The name is the result of `subnet`, so that running many peers gains nobody more bandwidth. Only peers on this
+        machine each have a queue of their own.
         """
         subnet = self.subnet(peer_id)
         return peer_id if subnet in THIS_MACHINE else subnet

@@ -37,9 +37,12 @@ Handler = Callable[[PeerId, Message], Awaitable[Message | None]]
 
 LIMITS = frames.InboundLimits()
 MAX_HANDLERS = 256
-"""Concurrent messages of one protocol that a peer may have handled."""
+"""The most messages of one protocol from one peer that this node handles at once. Further ones are refused."""
 MAX_LARGE = 3
-"""Large payloads interleaved at once. More would delay all of them and use more of the receiver's memory."""
+"""The most payloads of several frames that one connection sends at once, with their frames interleaved.
+
+Further ones wait. Sending more at once would delay all of them, and use more of the receiver's memory.
+"""
 MAX_ERROR_TEXT = 1024
 _READ_BYTES = 128 * 1024
 """What is parsed in one turn of the event loop. The smallest frames take about 0.3 s for each megabyte."""
@@ -158,7 +161,11 @@ class Connection:
             self._tls.writer.close()
 
     def abort(self, reason: str) -> None:
-        """Close the connection at once, fail this node's pending requests and cancel the peer's."""
+        """Close the connection at once, and log the `reason`.
+
+        Requests that await the peer's response fail, and the handlers that are serving the peer's requests are
+        canceled.
+        """
         if self._abort_reason:
             return
         log.debug("connection with %s closed: %s", self.peer_id, reason)

@@ -250,12 +250,14 @@ Part = TypeVar("Part", Challenge, Proof, HandshakeResult)
 
 
 def statement(server: bytes, nonce: bytes, incarnation: bytes) -> bytes:
-    """Return the bytes that a dialing peer signs in the handshake.
+    """Return the bytes that a dialing peer signs in the handshake, which bind its signature to one connection.
 
-    `server` is the fingerprint of the other's certificate.
-
-    All parts have fixed sizes, so their concatenation is unambiguous.
+    Args:
+        server: The fingerprint of the dialed peer's TLS certificate.
+        nonce: The random bytes that the dialed peer has sent as its challenge.
+        incarnation: The random bytes that identify the dialing peer's running process.
     """
+    # All parts have fixed sizes, so their concatenation is unambiguous.
     return server + nonce + incarnation
 
 
@@ -279,8 +281,13 @@ def prove(
 def check(proof: Proof, server: bytes, nonce: bytes) -> tuple[PeerId, list[PeerAddress]]:
     """Verify a dialing peer's handshake message, and return its peer ID and the addresses that it advertises.
 
-    `server` is the fingerprint of this node's certificate, and `nonce` that of its challenge. Raises
-    HandshakeFailedError.
+    Args:
+        proof: The dialing peer's message.
+        server: The fingerprint of this node's TLS certificate.
+        nonce: The random bytes that this node has sent for the peer to sign.
+
+    Raises:
+        HandshakeFailedError: The signature is invalid, or an address is malformed or belongs to another peer.
     """
     if not verify(proof.peer_id, statement(server, nonce, proof.incarnation), proof.signature, domain=DOMAIN):
         raise HandshakeFailedError("the client's signature is invalid for this connection")

@@ -49,12 +49,15 @@ log = logging.getLogger(__name__)
 
 MAX_PEERS = 1024
 MAX_BUFFERED = 2 << 30
-"""Bytes that all connections together may buffer."""
+"""The most bytes of messages that all connections together may hold in memory.
+
+Beyond it, connections of the subnet or member that holds the most are closed.
+"""
 HEAD_START_SECONDS = 0.25
-"""How long an address is dialed alone before the next one joins the race (RFC 8305, section 5)."""
+"""The seconds to wait for one address of a peer before its next address is dialed too (RFC 8305, section 5)."""
 KEEPALIVE_SECONDS = 2.5
 IDLE_SECONDS = 10.0
-"""Silence after which a peer counts as gone."""
+"""The seconds without any data from a peer, despite pings, after which its connection is closed."""
 SHUTDOWN_SECONDS = 1.0
 
 

@@ -18,9 +18,9 @@ REQUESTS_PER_SECOND = 100.0
 BURST = 400.0
 BYTES_PER_TOKEN = 1000
 THIS_MACHINE = ("127.0.0.1", "::1")
-"""The names that `subnet_of` gives to loopback.
+"""The subnet names that `subnet_of` returns for loopback addresses, that is, for peers on this machine.
 
-Tests and devnets run hundreds of peers there, so no rate limit applies.
+They are exempt from the rate limit, because tests and development networks run hundreds of peers on one machine.
 """
 _LINK_PREFIX_BYTES = 8
 

@@ -32,20 +32,27 @@ HOP_PROTOCOL = "relay/1"
 STOP_PROTOCOL = "relayed/1"
 MAX_CHUNK = 256 * 1024
 CHUNK_TIMEOUT = 30.0
-"""Round-trip timeout of one chunk, in seconds."""
+"""The seconds in which the far end of a relayed connection must acknowledge one chunk of its traffic."""
 CHUNK = 64 * 1024
 MAX_IN_FLIGHT = 8
-"""The most unacknowledged chunks in each direction of a circuit, which is its flow-control window."""
+"""The most chunks that one end of a relayed connection sends before it waits for the other end to acknowledge one."""
 MAX_CIRCUITS = 256
-"""The most circuits in each direction. Dialed ones count separately, so that an inbound flood cannot close them."""
+"""The most relayed connections that this node has accepted, and also the most that it has dialed.
+
+A further one replaces the oldest of its kind. The two kinds are counted separately, so that a flood of incoming
+connections cannot close those that this node has dialed.
+"""
 MAX_CIRCUITS_PER_PEER = 4
-"""A peer needs one circuit through a relay, and a few more while it races the relay's addresses."""
+"""The most relayed connections with one peer through one relay, in each direction. A further one replaces the oldest.
+
+A peer keeps only one, but opens several for a moment when it dials several addresses of the relay at once.
+"""
 REPORT_SECONDS = 10.0
 
 FindConnection = Callable[[PeerId], Connection | None]
 Send = Callable[["Circuit", int, Buffer], Awaitable[None]]
 Circuit = tuple[PeerId, str, bytes]
-"""(relay, remote peer, circuit ID)."""
+"""Identifies a relayed connection: the relay's peer ID, the peer ID at the far end, and the connection's random ID."""
 
 
 class RelayHeader(msgspec.Struct, frozen=True, array_like=True):

@@ -8,9 +8,9 @@ from hydra_node.p2p.errors import PeerBusyError
 from hydra_node.p2p.identity import PeerId
 
 MAX_QUEUE_DELAY = 8.0
-"""Maximum queueing delay in seconds. Requests beyond it are rejected as busy."""
+"""The longest expected wait, in seconds, for which an upload is queued. Beyond it, the peer is told to retry later."""
 BURST_SECONDS = 0.05
-"""Burst allowed after an idle period, in seconds at the configured rate."""
+"""After an idle period, as many bytes as the upload limit allows in this many seconds may be sent without waiting."""
 BULK = PeerId("bulk")
 """Stands in for a peer to name the upload queue of gradients and other bulk payloads.
 
@@ -104,7 +104,11 @@ class UploadScheduler:
         self._queue.rate = rate
 
     async def acquire(self, peer: PeerId, size: int) -> None:
-        """Wait until `size` bytes may be sent to `peer`. Raises PeerBusyError."""
+        """Wait until it is the turn of `peer`, and the upload limit allows `size` bytes to be sent to it.
+
+        Raises:
+            PeerBusyError: Earlier uploads in the peer's queue would delay this one by more than MAX_QUEUE_DELAY.
+        """
         ticket: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         origin = BULK if peer == BULK else self._origin(peer)
         self._queue.add(origin, size, ticket)

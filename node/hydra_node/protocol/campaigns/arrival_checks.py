@@ -30,7 +30,10 @@ from hydra_node.system.schema import Document
 PROTOCOL = "checks/1"
 REQUEST_SECONDS = 30.0
 TURN_SECONDS = 120.0
-"""How long one call of `fetch_checks` waits for one validator in all. A dishonest one could otherwise take days."""
+"""The total seconds of waiting after which one call of `fetch_checks` stops asking a validator, and turns to the next.
+
+A dishonest validator could otherwise prolong the call for days, by answering each of many requests slowly.
+"""
 SUBMISSIONS_AT_ONCE = 256
 _MAX_REPLY_BYTES = 8 * 2**20  # decoding takes up to forty times as much memory
 

@@ -121,9 +121,11 @@ def free_items(history: EventStore, campaign: int) -> int:
 
 
 def free_unchecked_items(history: EventStore, campaign: int) -> int:
-    """Return how many more items of uninvited contributors are sure to be paid even if the scorer cannot check them.
+    """Return how many more *unchecked* items of uninvited contributors a campaign is sure to pay for.
 
-    Such items can earn only `UNCHECKED_PERCENT` of the budget. The result assumes that all earlier ones are unchecked.
+    An item is unchecked if validators accept it without being able to judge it, for example because its label is a
+    number. The unchecked items of all uninvited contributors together earn at most `UNCHECKED_PERCENT` of the budget.
+    The result assumes the worst case, that all their earlier items are unchecked.
     """
     cap = wanted_items(history, campaign) * UNCHECKED_PERCENT // 100
     return max(0, cap - queued_items(history, campaign, ZERO_ADDRESS))

@@ -3,8 +3,9 @@
 Sponsors choose a campaign's limits from these estimates, and validators decline a campaign by the same estimates, so a
 campaign with default limits is accepted.
 
-A validator checks each submission on arrival, and has little left to do when the campaign closes. The voting window
-still allows for all of the work, because a juror, or a validator that has been offline, starts from nothing.
+The *voting window* is the time that validators have to score a campaign and vote on the result after it closes. A
+validator checks each submission on arrival, and usually has little left to do by then. The window still allows for all
+of the work, because a validator that has been offline, or one that judges an appeal, starts from nothing.
 """
 
 import math
@@ -27,7 +28,10 @@ DEFAULT_MEMORY_BYTES = 4 * 2**30
 MAX_TOTAL_ITEMS = 2**20  # as in SubmissionRegistry
 PREFERRED_WINDOW = 1200
 LEAST_ROOM, MOST_ROOM = 2, 16
-"""A campaign has room for these multiples of the items that it wants, because some submitted items are rejected."""
+"""The least and the most items that a campaign admits, as multiples of the number that its reward pays for.
+
+It must admit more than it pays for, because validators reject some of the submitted items.
+"""
 TIME_MARGIN = 2
 _MODEL_COPIES = 4  # the files, the weights and their quantized copy; the last two double if the files hold float16
 _SECONDS_PER_BYTE_AND_TOKEN = 1.5e-11  # of float32 weights, on one core
@@ -194,16 +198,19 @@ class Capacity:
 def plan_capacity(empty: Capacity, wanted: int, window: int | None, ceilings: Ceilings) -> Capacity:
     """Choose how many submissions and items a campaign admits, within what its validators can score.
 
-    A campaign admits 2 to 16 times the items that it pays for, because some submitted items are rejected.
+    A campaign admits 2 to 16 times the items that it pays for, because some submitted items are rejected. It admits
+    more than twice as many only as far as `window` and `ceilings` allow.
 
     Args:
-        empty: The campaign's properties, with zero for each limit that is to be chosen. If its `max_items` is zero, one
-            submission may have up to half of all items. If its `max_submissions` is zero, the wanted items may arrive
-            one by one, as far as the other limits allow.
+        empty: The campaign's properties, with zero for each limit that is to be chosen. The default `max_items` is at
+            most half of all admitted items. The default `max_submissions` is twice `wanted`, so that people can submit
+            one item at a time, or fewer if validators could not score so many.
         wanted: The number of items that the reward pays for.
-        window: The voting window in seconds, if the sponsor chose one. The campaign admits more than twice the wanted
-            items only if they can be scored in that time, or else in `PREFERRED_WINDOW`.
-        ceilings: The network's limits on memory and disk, which those further items must fit too.
+        window: The seconds in which validators must score the campaign, or None to aim at `PREFERRED_WINDOW`.
+        ceilings: The memory and the disk space that the network requires its validators to have.
+
+    Returns:
+        A copy of `empty` with all limits filled in.
     """
     if empty.max_submissions:
         return _plan_room(empty, wanted, window, ceilings)

@@ -21,9 +21,15 @@ from numpy.typing import NDArray
 from hydra_node.system.schema import Document
 
 MAX_DECIBELS = 120
-"""The largest difference between two levels. Digital silence is this far below full scale."""
+"""The bound, in either sign, of every measure of a recording that is in decibels.
+
+A recording of pure zeros, whose level would be minus infinity, counts as this far below full scale.
+"""
 MAX_GAIN = 6
-"""The most nats that one token adds to a fit or takes from it, so that no single token decides."""
+"""The bound, in nats, on how much one token of a sentence counts toward `ClipMeasures.fit`, in either sign.
+
+That measure of whether a recording says its sentence is a mean over the tokens, which no single token should decide.
+"""
 
 _Decibels = Annotated[float, Meta(ge=-MAX_DECIBELS, le=MAX_DECIBELS)]
 _Seconds = Annotated[float, Meta(ge=0, le=3600)]

@@ -11,9 +11,11 @@ from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.wanted_groups import WantedGroup, class_bonuses, find_groups
 
 GroupCounts = tuple[int, int, int, int]
-"""A group's number (see `find_groups`), and how many of its items the reference has, were submitted, and were accepted.
+"""The item counts of one class or wanted group of a campaign, as (number, reference, submitted, accepted).
 
-A report may have 100,000 groups. Named tuples would take several times as long to build, while no other thread runs.
+`number` identifies the group; see `find_groups`. The others count its items in the sponsor's reference set, in all
+submissions, and among the accepted items. The tuple is a plain one because the validators' scores may list 100,000
+groups, and named tuples take several times as long to build, which would hold up the process's other threads.
 """
 
 

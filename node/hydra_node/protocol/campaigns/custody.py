@@ -1,8 +1,10 @@
 """Let a contributor confirm that validators hold its submission, so it can go offline (protocol `custody/1`).
 
-A request is a submission's ID, and the response says whether the validator holds its data. Validators have bound their
-peer keys on chain, so the connection authenticates the answer. A vote leaves a submission out only if a quorum of
-validators lacks it, which cannot happen while another quorum holds it.
+A request is a submission's ID, and the response says whether the validator has downloaded its data. Each validator has
+registered its peer ID on the chain, so an answer on the authenticated connection is known to come from that validator.
+
+The contributor waits until a quorum of the validators, enough to decide a vote, holds the data. The campaign's result
+can leave the submission out only if a quorum lacks the data, which is then impossible, since any two quorums overlap.
 """
 
 import asyncio

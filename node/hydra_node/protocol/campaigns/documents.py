@@ -13,7 +13,10 @@ from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, MIN_ITEMS, Ca
 from hydra_node.protocol.campaigns.scores import Scores
 
 FETCH_TIMEOUT = 10.0
-"""Seconds without progress after which a reader that can try again gives up."""
+"""The default seconds without progress after which the download of a campaign's policy or scores fails.
+
+It is short, which suits callers that try again later.
+"""
 
 
 def campaign_terms(history: EventStore, campaign: int) -> CampaignTerms:
@@ -29,7 +32,10 @@ def campaign_terms(history: EventStore, campaign: int) -> CampaignTerms:
 
 
 def policy_source(history: EventStore, campaign: int) -> tuple[CampaignTerms, JobTerms]:
-    """Return the on-chain terms that `download_policy` needs to fetch a campaign's policy. They can also key a cache.
+    """Return the arguments `terms` and `job` of `download_policy` for a campaign, as the chain records them.
+
+    The first has the campaign's price and size limits, and the second the CID and the hash of its policy. Together they
+    determine the policy, so the pair can serve as the key of a cache of policies.
 
     Raises:
         NoSuchJobError: There is no such campaign.
@@ -42,9 +48,12 @@ def download_policy(
 ) -> CampaignPolicy:
     """Download a campaign's policy, verify its hash, and apply the price and item limit from the chain. Blocking.
 
+    `terms` and `job` are the result of `policy_source`.
+
     Raises:
         StorageError: The policy is unavailable or too large.
-        InvalidPolicyError: The policy is malformed or has another hash, or submissions would be too small.
+        InvalidPolicyError: The policy is malformed or has another hash, or `terms` limit a submission to fewer than
+            `MIN_ITEMS` items.
     """
     data = ipfs.cat(Cid.parse(job.spec_cid), MAX_POLICY_BYTES, timeout=timeout)
     policy = CampaignPolicy.from_bytes(data, digest=job.spec_hash)

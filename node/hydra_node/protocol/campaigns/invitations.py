@@ -71,5 +71,9 @@ def invitations(history: EventStore, campaign: int, keys: Iterable[str] | None =
 
 
 def keys_used_by(history: EventStore, campaign: int, contributor: str) -> list[str]:
-    """Return the keys of the campaign's invitations whose most recent submission came from `contributor`."""
+    """Return the keys of those of a campaign's invitations under which `contributor` was the last to submit.
+
+    A key is the address that identifies an invitation. The zero address, which stands for submitting without an
+    invitation, is included if `contributor` was the last to do that.
+    """
     return [key for key, commit in intake_of(history, campaign).latest.items() if commit.contributor == contributor]

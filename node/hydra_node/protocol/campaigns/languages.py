@@ -16,7 +16,7 @@ from hydra_node.errors import HydraError
 
 ENGLISH = "en"
 NO_LANGUAGE = "zxx"
-"""The ISO 639 code for random letters and the like."""
+"""The ISO 639 code for "no linguistic content", which `identify` returns for a text such as random letters."""
 _READ_CHARACTERS = 200
 _NAT = 512  # steps of a log-likelihood; every float16 weight of the model is a whole number of them
 _CLEAR_LEAD = 30 * _NAT  # dialects and close relatives seldom lead by this much
@@ -55,13 +55,16 @@ def languages_of(texts: Sequence[str]) -> tuple[str, ...]:
 def identify(texts: Sequence[str], candidates: Sequence[str]) -> NDArray[np.object_]:
     """Return the ISO 639 code of the language of each text of one submission, as an array of shape (n,).
 
+    The texts are judged together: a language in which many of them are written becomes likelier for the others.
+
     Args:
         texts: At least one text.
-        candidates: The campaign's languages, the main one first. Unknown codes match nothing.
+        candidates: The campaign's languages, the main one first. Codes that the identifier does not know are ignored.
 
     Returns:
-        For each text, one of the `candidates`, or `NO_LANGUAGE`. A text in any other language counts as one in the main
-        language, since being strange must not exempt a text from the checks.
+        For each text, one of the `candidates`, or `NO_LANGUAGE` for gibberish. A text in any other language gets the
+        main language's code. Validators skip some checks for some languages, and a cheat must not escape those checks
+        by writing in an unexpected one.
     """
     likelihoods = _log_likelihoods(texts)
     votes = np.bincount(likelihoods.argmax(axis=1), minlength=len(_codes()))

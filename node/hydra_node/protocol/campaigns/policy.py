@@ -22,21 +22,30 @@ from hydra_node.system.schema import Document
 MAX_POLICY_BYTES = 1024 * 1024
 MAX_MODEL_BYTES = 4 * 2**30
 MAX_TOKENS = 256
-"""The most tokens of a text that an encoder reads."""
+"""The most tokens of a submitted text that the validators' embedding model reads. The rest is cut off."""
 FLUENCY_TOKENS = 16
-"""The tokens that a language model reads forward and backward, from a position that contributors cannot predict."""
+"""The most tokens of a submitted text that validators give to a language model, to test whether the text is fluent.
+
+The model reads the excerpt forward and backward, and real sentences are likelier forward. The excerpt begins at a
+random word, so a contributor cannot know which part is tested.
+"""
 SPEECH_FRAMES = 400
-"""How much of a recording's speech an encoder reads, in frames of 10 ms."""
+"""The most spectrogram frames, of 10 ms each, of a submitted recording that the validators' embedding model reads.
+
+Pauses are removed first, and the speech after these frames is cut off.
+"""
 MIN_REFERENCE, ADVISED_REFERENCE = 22, 120
 MIN_ITEMS = 12
-"""The fewest distinct items that an uninvited contributor may submit at once.
+"""The fewest distinct items in one submission of a contributor whom the sponsor has not invited.
 
-In a smaller submission, the scorer could not detect items that were derived from those of others.
+Validators need that many to detect that a submission consists of altered copies of other people's items.
 """
 FEE_ITEMS, TABLE_FEE_ITEMS = 4, 7
-"""A stranger's submission burns the price of this many items, so that splitting one among wallets does not pay.
+"""The fee for each submission of an uninvited contributor, in prices of one item: in general, and for tables.
 
-A small submission of junk can pass by luck, and most easily in a table, whose labels are the hardest to predict.
+A small submission of junk can pass the checks by luck. The fee, which is burned, makes it unprofitable to split junk
+into many small submissions from different wallets. Junk passes most easily in a table, whose labels are the hardest to
+predict, so that fee is higher.
 """
 
 
@@ -127,7 +136,11 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
 
     @property
     def view(self) -> RowView:
-        """A new `RowView` that reads items with the campaign's columns. Keep it in a loop, since it has caches."""
+        """A new `RowView`, which decodes items with the campaign's columns.
+
+        A view caches what it derives from the columns, so store it in a variable instead of reading this property for
+        each item.
+        """
         return RowView(self.columns)
 
     def _validate(self) -> None:

@@ -86,9 +86,10 @@ class PromptAssignment(NamedTuple):
     """Where in a campaign's prompts one contributor begins, so that people who work at once get different prompts.
 
     Attributes:
-        start: The contributor's starting point within equally needed prompts, as a fraction from 0 to 1.
-        is_test_speaker: Whether the contributor reads the sentences that are held out for testing, or None if nobody is
-            set apart for those sentences.
+        start: Prompts with the fewest answers are offered first. Among those with equally many, the contributor begins
+            at this fraction of the list, from 0 to 1.
+        is_test_speaker: Whether the contributor is one of the few who read the sentences that are held out to test a
+            speech model. None if the contributor gets test sentences and other sentences alike.
     """
 
     start: float
@@ -96,7 +97,12 @@ class PromptAssignment(NamedTuple):
 
     @classmethod
     def of_invitation(cls, rank: int, invited: int) -> Self:
-        """Return the prompt assignment for the zero-based invitation number `rank`, of `invited` so far."""
+        """Return where an invited contributor begins in the prompts, and whether that person reads the test sentences.
+
+        Args:
+            rank: The position of the contributor's invitation among those of the campaign, from 0.
+            invited: The number of the campaign's invitations so far.
+        """
         # Without the rotation by the golden ratio, people who are invited one at a time would all start near the end.
         start = (rank / invited + invited * _GOLDEN_RATIO) % 1
         # A smaller group cannot spare a voice, and would leave the test sentences unread.
@@ -191,7 +197,8 @@ async def fetch_answer_counts(
     """Ask a campaign's `validators`, one after another, how often each of its `total` prompts has been answered.
 
     Returns:
-        The result of `count_answers` for `contributor`, or None if no validator gave a valid answer.
+        One byte for each prompt: its weighted number of answers (see `count_answers`), or `ANSWERED` if the address
+        `contributor` has answered it. None if no validator gave a valid reply.
     """
     for peer in validators:
         try:

@@ -21,7 +21,10 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy, PostedPrompts
 from hydra_node.protocol.campaigns.row_view import RowView
 
 MAX_PROMPTS_BYTES = 64 * 2**20
-"""The size of all prompts of a campaign, which every contributor's computer and every gateway downloads."""
+"""The most bytes in all prompts of a campaign together.
+
+They are limited because every contributor's computer, and every server through which phones submit, downloads them all.
+"""
 _BYTES_PER_ENTRY = 128  # that Python needs to hold and to index a prompt
 
 
@@ -92,7 +95,10 @@ class Prompts:
         return items.decode(self.columns, self.posted[index])
 
     def prompt_in(self, item: Item) -> Item:
-        """Return the prompt that a complete row answers, which is the sponsor's columns. Raises InvalidDataError."""
+        """Return the prompt that the complete row `item` answers, which is that row with only the sponsor's columns.
+
+        Raises InvalidDataError if the item is malformed.
+        """
         cells = items.split(self.view.columns, item)
         return items.join(cells[column.name] for column in self.columns)
 

@@ -84,9 +84,10 @@ class RowView:
 
     @cached_property
     def unchecked_columns(self) -> tuple[Column, ...]:
-        """The label columns that the scorer cannot check, such as a numeric label.
+        """The label columns that validators cannot verify: those that are no category, and all labels of recordings.
 
-        If there are any, every accepted item is marked as unchecked.
+        If there are any, every accepted item is marked as *unchecked*. The unchecked items of uninvited contributors
+        can earn only a part of the budget.
         """
         if self.modality == "audio":
             return tuple(with_role(self.columns, "label"))  # the classes of speech are its transcripts
@@ -116,7 +117,10 @@ class RowView:
 
     @property
     def has_replies(self) -> bool:
-        """Whether each item is a conversation or several texts, so that it has a prompt and a reply to compare."""
+        """Whether each item is a conversation or several texts, such as a question and its answer.
+
+        Validators can then check that the reply belongs to the text before it.
+        """
         columns = self.content_columns
         return self.modality == "text" and (len(columns) > 1 or columns[0].kind == "messages")
 
@@ -146,7 +150,10 @@ class RowView:
         return sum(column.shape[0] for column in self._text_columns)
 
     def is_well_formed(self, item: Item) -> bool:
-        """Return whether untrusted bytes decode as a row of this campaign. Its last text must not be blank."""
+        """Return whether untrusted bytes decode as a row with the campaign's columns, within the size limit.
+
+        If the row has text columns, the last of them, such as the answer to a question, must not be blank.
+        """
         # The size is checked first, so that an oversized item is never decoded.
         if len(item) > self.item_bytes:
             return False

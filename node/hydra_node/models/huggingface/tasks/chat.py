@@ -15,7 +15,7 @@ PLAIN_CHAT_TEMPLATE = (
 )
 """The chat template for a base model that has none of its own, but is trained on conversations."""
 PROBE = "\N{SECTION SIGN}hydra0probe"
-"""A text that is put into a message to see where a template writes it."""
+"""A dummy response that is formatted with a chat template, to find the token at which real responses begin."""
 
 
 class MaskedTokens(NamedTuple):
@@ -53,10 +53,12 @@ class Conversation:
         return replace(self, messages=self.messages[:count])
 
     def encode(self) -> Iterator[MaskedTokens]:
-        """Yield tokenized training sequences, among which each of the assistant's responses is a target exactly once.
+        """Yield the conversation's token IDs, with a mask of the assistant's tokens, which count toward the loss.
 
-        Usually there is one, the whole conversation. A response that the template rewrites once later messages follow
-        it gets a sequence of its own before that.
+        Usually this yields one sequence, the whole conversation. Some chat templates change a response once later
+        messages follow it, for example by removing its reasoning. Such a response is learned from an additional
+        sequence that ends with it, and is masked out in the whole conversation. So every response is learned exactly
+        once.
         """
         whole = self.ids()
         is_target = [False] * len(whole)

@@ -36,10 +36,16 @@ from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import MAX_TRAINED_TOKENS, PromptFormat
 
 CHUNK_TOKENS = 256
-"""The tokens in a chunk. With fewer, quantizing the output layer again for each chunk would take noticeable time."""
+"""The number of tokens whose logits are computed at once, if those of a whole micro-batch would take too much memory.
+
+The output layer is quantized again for each such chunk, so smaller chunks would take noticeably more time.
+"""
 MAX_WHOLE_LOGITS = 1 << 24
 MAX_TARGET_SHARE = 0.9
-"""The share of a text's tokens that count toward the loss above which picking them out would save no time."""
+"""If at most this fraction of the tokens count toward the loss, logits are computed only for those tokens.
+
+Above it, selecting them would cost as much time as it saves, so logits are computed for all tokens.
+"""
 
 
 def next_token_loss(model: Any, tokens: Tensor, targets: Tensor, slots: int | None = None) -> dict[str, Tensor]:
@@ -139,7 +145,10 @@ class LanguageModeling(TextPreprocessor):
     """
 
     def prepare(self) -> list[Feed]:
-        """Load the tokenizer, choose how prompts and responses are joined, and make generation stop after one."""
+        """Load the tokenizer, choose how prompts and responses are joined, and describe the fields of a sample.
+
+        This also sets the tokens at which the exported model stops generating, so that it writes only one response.
+        """
         used = [column for column in self.columns if column.role != "unused"]
         needs_template = any(column.kind == "messages" for column in used)
         self._is_plain_text = not (needs_template or with_role(used, "completion"))

@@ -1,9 +1,11 @@
-"""Compute logits only for as many tokens as a sample has targets, although a graph's shapes are fixed.
+"""Save work in models that write text, by computing logits only for the tokens that count toward the loss (*targets*).
 
 The output layer is a third of a small language model's work, and a prompt needs no logits. In speech, the whole decoder
-runs once for each target. But a sample's length alone selects its bucket, and with that its graph. So the graph of a
-bucket gets a number of *slots* for targets in proportion to its length, and the rare sample that has more targets than
-its length provides for is padded until it falls into a bucket with enough.
+runs once for each target. But a traced graph has fixed shapes, so it cannot adapt to each sample's number of targets. A
+job has one graph for each of a few padded lengths, and a sample's length alone selects its graph.
+
+Each graph therefore has room for a fixed number of targets, its *slots*, in proportion to its length. The rare sample
+that has more targets is padded until its length selects a graph with enough slots.
 """
 
 import math
@@ -17,7 +19,7 @@ from hydra_node.datasets.columns import Row
 from hydra_node.models.draft import IGNORE_INDEX
 
 MIN_SLOTS = 8
-"""Fewer slots would save no time."""
+"""Logits are computed for at least this many tokens of each sample, if it has as many. Fewer would be no faster."""
 
 
 @dataclass(frozen=True)
@@ -73,6 +75,9 @@ class TargetSlots:
 
 
 def measure(sample: Row) -> tuple[int, int]:
-    """Return the length of a sample with the fields "input" and "label", and how many labels count toward the loss."""
+    """Return a tokenized sample's length, and its number of targets, which are the labels that count toward the loss.
+
+    The length is that of the longer of its fields "input" and "label".
+    """
     labels = sample["label"]
     return max(len(sample["input"]), len(labels)), len(labels) - list(labels).count(IGNORE_INDEX)

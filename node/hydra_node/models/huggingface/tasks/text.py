@@ -105,8 +105,9 @@ def _longest_text(config: Any) -> int:
 
 
 def token_label_feed(classes: int) -> Feed:
-    """Return the description of a sample's field "label" that has a token ID below `classes`, or IGNORE_INDEX, per
-    token.
+    """Return the type and the range of a sample's field "label", for a task that predicts tokens.
+
+    The field is a sequence. Each element is a token ID below `classes`, or IGNORE_INDEX where the loss skips a token.
     """
     return Feed(name="label", dtype="int32", minimum=IGNORE_INDEX, maximum=classes - 1, padding=IGNORE_INDEX)
 

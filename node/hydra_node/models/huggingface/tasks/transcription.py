@@ -35,13 +35,16 @@ from hydra_node.models.huggingface.tasks.text import token_label_feed
 from hydra_node.models.options import InvalidRequestError
 
 MAX_UNSEEN_TOKENS = 0.02
-"""The largest expected share of a new transcript's tokens that may lie outside a limited vocabulary."""
+"""A speech job limits Whisper to the tokens of its transcripts only if new sentences would rarely need other tokens.
+
+This is the largest acceptable estimate of the fraction of a new sentence's tokens that are such others.
+"""
 _PROBED_CLIPS = 12
 _PROBED_TOKENS = 32
 _HEARD_LANGUAGES = 3
 
 POSITIONS_PER_SECOND = 50
-"""The rate of the encoder's positions, each of which covers two frames of the spectrogram."""
+"""The length of the sequence in Whisper's encoder for each second of sound. A position covers two 10 ms frames."""
 WHOLE_WINDOW = audio.MAX_SECONDS * POSITIONS_PER_SECOND
 """The number of encoder positions in Whisper's full 30 seconds."""
 
@@ -63,10 +66,13 @@ _BYTE_VALUES = [256**place for place in range(4)]  # of each byte in an int32
 def choose_vocabulary(transcripts: Sequence[Sequence[int]]) -> set[int] | None:
     """Return the token IDs to which a speech job limits its loss and its export, or None if it needs all of Whisper's.
 
-    Whisper spells a language that it hardly knows with a thousand of its 50,000 tokens. Leaving out the others saves a
-    fifth of the training, and keeps the export from slipping into another language. But in a language that it knows, or
-    with few `transcripts`, new sentences need new tokens. Their share is about that of the tokens which occur in only
-    one sentence so far (Good 1953, "The population frequencies of species").
+    Whisper spells a language that it hardly knows with about a thousand of its 50,000 tokens. Leaving out the others
+    saves a fifth of the training time, and keeps the export from slipping into another language.
+
+    The result is the tokens of the `transcripts`, unless more than MAX_UNSEEN_TOKENS of a new sentence's tokens are
+    expected to be missing from them. That happens with few transcripts, or in a language that Whisper knows well. The
+    missing fraction is estimated as the fraction of tokens that occur in only one transcript (Good 1953, "The
+    population frequencies of species").
     """
     # Many speakers read the same sentences. Each counts once and as much as any other, however long it is.
     sentences = set(map(tuple, transcripts))
@@ -130,7 +136,10 @@ class Transcription(Preprocessor):
             yield self._window(clip, self._padded_share) | {"label": labels}
 
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
-        """Return the cross-entropy of each clip's transcript, summed over its tokens, in the form of `token_loss`."""
+        """Return the cross-entropy of each clip's transcript, summed over its tokens, under the key "loss".
+
+        "correct" and "targets" count the correctly predicted tokens and all tokens. Each tensor has the shape (B,).
+        """
         assert self.slots is not None
         sound = whisper.encode_sound(model, read_features(batch["input"], batch["levels"]))
         labels = batch["label"][:, : self.slots.count(sound.shape[1])]
@@ -232,9 +241,14 @@ def transcript_loss(
 
 
 def choose_padded_share(seconds: Sequence[float]) -> float:
-    """Return the fraction of the training clips to pad to Whisper's full 30 seconds, given each clip's duration.
+    """Return the fraction of the training clips to pad with silence to Whisper's full 30 seconds.
 
-    A tenth is known to be enough. For short clips that would more than double the work, so they get fewer.
+    The other clips keep about their own length, which is faster. Some must be padded, or the model would forget how to
+    ignore silence. The fraction is usually a tenth. It is lower for short clips, whose padding would dominate the work,
+    and up to a fifth if there are only a few clips.
+
+    Args:
+        seconds: The duration of each training clip.
     """
     affordable = _WHOLE_WORK * float(np.mean(seconds)) / audio.MAX_SECONDS
     needed = min(_MIN_WHOLE_CLIPS / len(seconds), 2 * _MAX_WHOLE_SHARE)
@@ -242,10 +256,11 @@ def choose_padded_share(seconds: Sequence[float]) -> float:
 
 
 def window_feeds(mel_bins: int) -> list[Feed]:
-    """Return the types and shapes of the two fields in which `make_window` stores a clip's spectrogram.
+    """Return the types and shapes of the two fields of a sample in which `make_window` stores a clip's spectrogram.
 
-    Each element of the sequence "input" packs the bytes of one encoder position into int32 values. "levels" has the
-    values that stand for silence and for padding.
+    "input" is a sequence with one element for every two frames. The element holds their `2 * mel_bins` values,
+    quantized to one byte each and packed four to an int32. "levels" holds the two log-mel values that the lowest bytes
+    decode to: that of silence, and that of padding.
     """
     return [
         Feed(name="input", dtype="int32", shape=(2 * mel_bins // 4,), padding=0),
