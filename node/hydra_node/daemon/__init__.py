@@ -5,7 +5,7 @@ reveal submitted data, claim rewards and fetch results. `onboarding` makes a com
 the `enrollment` that allows training. `saved_password` lets the process start at login, and `offboarding` undoes all
 that.
 
-`training` starts a trainer, also one in the foreground. Its `Governor` applies the owner's limits, a `pause` and the
+`training` starts a trainer, also one in the foreground. Its `governor` applies the owner's limits, a `pause` and the
 `owner_load`, and publishes the trainer's `activity`, from which earnings are estimated. The pause and the activity
 are files, so the trainer and the commands work whether or not the other is running.
 """

@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from hydra_node import Client, ComputerState, Config, HydraError, Limits, Volunteer
-from hydra_node.daemon import activity, saved_password, training
+from hydra_node.daemon import activity, governor, saved_password
 from hydra_node.daemon.__main__ import EnrolledDaemon
 from hydra_node.daemon.activity import Activity, TrainerState
 from hydra_node.daemon.enrollment import Enrollment
@@ -45,12 +45,12 @@ def volunteer(tmp_path: Path) -> Volunteer:
 )
 def test_hours(hours: str, now: str, is_refused: bool) -> None:
     limits = Limits(hours=TimeRange.parse(hours))
-    assert bool(training.restriction(limits, datetime.time.fromisoformat(now), is_on_battery=False)) is is_refused
+    assert bool(governor.restriction(limits, datetime.time.fromisoformat(now), is_on_battery=False)) is is_refused
 
 
 def test_battery_power_pauses_unless_it_is_allowed() -> None:
-    assert "battery" in training.restriction(Limits(), datetime.time(12), is_on_battery=True)
-    assert not training.restriction(Limits(on_battery=True), datetime.time(12), is_on_battery=True)
+    assert "battery" in governor.restriction(Limits(), datetime.time(12), is_on_battery=True)
+    assert not governor.restriction(Limits(on_battery=True), datetime.time(12), is_on_battery=True)
 
 
 @pytest.mark.parametrize(
@@ -121,9 +121,9 @@ def test_a_timed_pause_ends_by_itself(volunteer: Volunteer, monkeypatch: pytest.
 async def test_a_running_trainer_follows_its_owner(
     tmp_path: Path, volunteer: Volunteer, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(training, "CHECK_SECONDS", 0.01)
+    monkeypatch.setattr(governor, "CHECK_SECONDS", 0.01)
     first = Activity.starting(tmp_path, "me", tmp_path)
-    trainer = training.Governor(LimitSource(tmp_path), first)
+    trainer = governor.Governor(LimitSource(tmp_path), first)
     applied = asyncio.Queue[Limits]()
 
     async def until(condition: Callable[[Limits], object]) -> None:

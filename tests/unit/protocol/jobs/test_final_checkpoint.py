@@ -13,7 +13,7 @@ from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.certified_head import Certification
 from hydra_node.protocol.jobs.job_files import NoModelError, audit_warnings, final_checkpoint
-from hydra_node.roles.sponsor.jobs.export import describe_coverage
+from hydra_node.roles.sponsor.jobs.model_card import describe_coverage
 from tests.support.training.programs import digits_spec
 
 MODEL = cid_of(b"a model")

@@ -10,7 +10,7 @@ from hydra_node.errors import RefusedInputError
 from hydra_node.gateway.data import previews
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.models.recipe import Task, TransformersRecipe
-from hydra_node.roles.sponsor.jobs import export, trained_model
+from hydra_node.roles.sponsor.jobs import model_card, trained_model
 from tests.support.items import array_view
 from tests.support.training.digits import digits_spec
 
@@ -30,7 +30,7 @@ def test_a_title_cannot_hide_the_price_in_a_prompt(monkeypatch, capsys):
 @pytest.mark.parametrize("text", ["<details>", r"\<details>", "![](https://example.org/pixel)"])
 def test_a_model_card_renders_no_markup_of_the_sponsor(field, text):
     trained = trained_model.TrainedModel(1, digits_spec(provenance={field: text}), CID, ("a step is false",))
-    card = export.render_card(trained, TransformersRecipe(Task.CAUSAL_LM))
+    card = model_card.render_card(trained, TransformersRecipe(Task.CAUSAL_LM))
     page = MarkdownIt().render(card)
     assert "<details" not in page and "<img" not in page
 

@@ -16,14 +16,8 @@ from hydra_node.protocol.campaigns.capacity import Capacity
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.roles.sponsor.campaigns.create import plan_for_host
-from hydra_node.roles.sponsor.campaigns.prompts import (
-    SPEECH_VIEW,
-    SentenceFinding,
-    count_recordings,
-    open_prompts,
-    reading_seconds,
-    screen_sentences,
-)
+from hydra_node.roles.sponsor.campaigns.prompts import SPEECH_VIEW, count_recordings, open_prompts
+from hydra_node.roles.sponsor.campaigns.sentences import SentenceFinding, reading_seconds, screen_sentences
 
 PLAIN = ["The rain has stopped.", "We, too, walked to the market.", '"Come in," said my aunt.']
 GIGABYTE = 10**9

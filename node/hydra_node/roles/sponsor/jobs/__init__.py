@@ -6,7 +6,7 @@
 3. `create` escrows the reward, and `follow` reports the job's progress until its end. `local` instead trains the same
    plan without a chain. Both score their `checkpoints` on held-out rows along the way.
 4. `trained_model` finds the best checkpoint, and `candidates` compares it with the baseline. `export` saves the winner
-   with a model card, whose `assurance` says how far the trainers must be trusted.
+   with a `model_card`, whose `assurance` says how far the trainers must be trusted.
 5. `evaluate` scores models on any test set. `records` keeps such results on disk.
 
 The scores themselves come from the package `hydra_node.evaluation`.

@@ -1,0 +1,158 @@
+"""Keep a running trainer within its owner's limits, and tell the owner what it is doing."""
+
+import asyncio
+import contextlib
+import datetime
+import logging
+import threading
+from collections.abc import AsyncIterator, Callable
+from typing import NoReturn
+
+from msgspec.structs import replace
+
+from hydra_node.daemon import pause
+from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publish
+from hydra_node.daemon.owner_load import LoadMeter, OwnerDemand
+from hydra_node.events import Event, Notice, Step, Topic
+from hydra_node.p2p.tasks import in_background
+from hydra_node.roles.participant.computers import MAX_TEXT_LENGTH, Computer, ComputerState
+from hydra_node.session.config import InvalidConfigError, LimitSource
+from hydra_node.session.limits import Limits
+from hydra_node.system import power
+
+CHECK_SECONDS = 2.0
+ON_BATTERY = "the computer is on battery power"
+_FOR_THE_HOST = {pause.Pause().reason: "paused by its owner", ON_BATTERY: "on battery", " (the setting busy_limit)": ""}
+"""The words of a pause's reason that address the computer's owner, and what a host is told in their place."""
+_STAGES: dict[str, str] = {
+    Topic.FETCHING: "downloading the model",
+    Topic.AWAITING_SEAT: "waiting for its turn in a job",
+    Topic.SEATED: "downloading the data and checking the model",
+    Topic.BENCHMARK: "waiting for the training to begin",
+    Topic.DISK_FULL: "its disk is full",
+    Topic.TRAINED: "",
+    Topic.WAITING: "",
+}
+"""What a host is told after a trainer's notice. The notices themselves are too long, and speak of pay."""
+
+_log = logging.getLogger(__name__)
+
+
+def restriction(limits: Limits, now: datetime.time, *, is_on_battery: bool) -> str:
+    """Return why the owner's limits forbid training at the local time `now` or on battery, or "" if they allow it."""
+    if limits.hours is not None and now not in limits.hours:
+        return f"it is outside the hours {limits.hours}"
+    if is_on_battery and not limits.on_battery:
+        return ON_BATTERY
+    return ""
+
+
+class Governor:
+    """Keeps one running trainer within its owner's limits, decides when it must pause, and publishes its status.
+
+    A trainer pauses if the owner has asked for that, outside the allowed hours, on battery, and while other programs
+    need the computer.
+
+    Args:
+        source: Where the limits are read at every check.
+        activity: The trainer's first status report.
+    """
+
+    def __init__(self, source: LimitSource, activity: Activity) -> None:
+        self._source = source
+        self._limits = source.defaults
+        self.pause_reason = ""
+        """Why the trainer should pause, as of the latest check, or "" if it may work."""
+        self._stage = ""
+        self._settings_error = ""
+        self._meter = LoadMeter()
+        self._demand = OwnerDemand()
+        self._activity = activity
+        self._published = activity
+        self._publishing = threading.Lock()
+        self._observing = threading.Lock()
+
+    def observe(self, event: Event) -> None:
+        """Update the trainer's status report with one of its events. It is safe to call from any thread."""
+        with self._observing:
+            self._activity = self._activity.after(event)
+            if isinstance(event, Step):
+                self._stage = f"job {event.job}"
+            elif isinstance(event, Notice) and event.topic in (Topic.PASSED_OVER, Topic.JOB_FAILED):
+                self._stage = event.message.partition(";")[0]  # the rest is a remedy for the computer's owner
+            elif isinstance(event, Notice):
+                self._stage = _STAGES.get(event.topic, self._stage)
+
+    def describe(self) -> list[Computer]:
+        """Return this computer's state, such as training or paused and why, for the organizer of a hosted network.
+
+        The list has one entry. Its name is empty, since the network's host fills that in.
+        """
+        state = ComputerState.TRAINING if self._activity.state is TrainerState.TRAINING else ComputerState.READY
+        reason = self._stage
+        if self.pause_reason:
+            state = ComputerState.PAUSED
+            reason = self.pause_reason
+            for own_words, plain_words in _FOR_THE_HOST.items():
+                reason = reason.replace(own_words, plain_words)
+        cores = self._limits.usable_threads
+        return [Computer("", is_tab=False, state=state, reason=reason[:MAX_TEXT_LENGTH], cores=cores)]
+
+    @contextlib.asynccontextmanager
+    async def enforce_limits(self, apply: Callable[[Limits], None]) -> AsyncIterator[None]:
+        """During an `async with` block, reread the owner's limits every two seconds and pass them to `apply`.
+
+        The first check precedes the block. Each check also updates the reason to pause and the status report.
+
+        Raises:
+            InvalidConfigError: A limit is invalid at the start. Later, the last valid limits stay in force.
+        """
+
+        async def keep_checking() -> NoReturn:
+            while True:
+                await asyncio.sleep(CHECK_SECONDS)
+                apply(await asyncio.to_thread(self._check))
+
+        self._limits = self._source.read()
+        ending = NOT_RUNNING
+        try:
+            apply(await asyncio.to_thread(self._check))
+            async with in_background(keep_checking()):
+                yield
+        except Exception as error:
+            ending = str(error)
+            raise
+        finally:
+            self._publish(replace(self._activity, state=TrainerState.STOPPED, detail=ending))
+
+    def _check(self) -> Limits:
+        try:
+            self._limits = self._source.read()
+        except (InvalidConfigError, OSError) as error:  # a typing error must neither end a job nor lift a limit
+            if str(error) != self._settings_error:
+                _log.warning("keeping the earlier limits: %s", error)
+            self._settings_error = str(error)
+
+        asked = pause.current(self._source.home)
+        restricted = restriction(self._limits, datetime.datetime.now().time(), is_on_battery=power.is_on_battery())
+        self.pause_reason = str(asked or restricted or self._owner_demand())
+
+        report = replace(self._activity, limits=self._limits.describe())
+        if self.pause_reason and report.state is TrainerState.TRAINING:
+            report = replace(report, detail=f"about to pause, because {self.pause_reason}")
+        elif self.pause_reason:
+            report = replace(report, state=TrainerState.PAUSED, detail=self.pause_reason)
+        self._publish(report)
+        return self._limits
+
+    def _owner_demand(self) -> str:
+        if self._limits.busy_limit == 1:
+            return ""
+        return self._demand.observe(self._meter.measure(), self._limits.busy_limit)
+
+    def _publish(self, report: Activity) -> None:
+        with self._publishing:
+            # The thread of a canceled check may get here after the last report.
+            if report != self._published and self._published.state is not TrainerState.STOPPED:
+                publish(self._source.home, report)
+                self._published = report
