@@ -14,8 +14,8 @@ import tokenize
 from collections import Counter
 from pathlib import Path
 
-CEILING = 81_860
-"""The 78,198 lines of code of release 0.5.0, and what decision 0208 lends. Raising it takes another such record."""
+CEILING = 78_198
+"""The lines of code of release 0.5.0. Raising the ceiling takes a record like decision 0208."""
 ROOT = Path(__file__).resolve().parents[1]
 COUNTED_FOLDERS = ("node", "validator")
 JAVASCRIPT_SUFFIXES = (".js", ".cjs", ".mjs")
