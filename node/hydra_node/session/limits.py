@@ -14,7 +14,7 @@ from hydra_node.system.options import NO_FLAG, Options
 MEMORY_SHARE = 0.75
 """The fraction of the computer's memory that a trainer may use unless its owner sets `memory_limit`.
 
-Sponsors size a job for two thirds of a machine's memory, so this default leaves some room to spare.
+A job is planned for about 57% of the memory of its smallest machine, so this default leaves some room to spare.
 """
 STRANGER_UPLOAD_LIMIT = 0.1  # MB/s for all strangers together, which is a sixth of a slow home uplink
 VOLUNTEER_BUSY_LIMIT = 0.25  # as in BOINC

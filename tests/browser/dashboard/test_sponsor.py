@@ -123,7 +123,7 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
     with zipfile.ZipFile(download.value.path()) as archive:
         archive.extractall(tmp_path)
     assert card_predict(tmp_path / "hydra-job-1")
-    expect(page.locator("#job-summary")).to_contain_text("Validation accuracy", timeout=TIMEOUT_MS)
+    expect(page.locator("#job-outcome")).to_contain_text("Accuracy of the trained model", timeout=TIMEOUT_MS)
     expect(page.locator("#job-curves canvas")).to_have_count(2)
     page.screenshot(path=SCREENSHOTS / f"job-{width}.png", full_page=True)
     page.evaluate(AXE.read_text(encoding="utf-8"))

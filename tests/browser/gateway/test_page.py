@@ -173,7 +173,7 @@ async def test_one_tap_lasts_through_a_reload_a_restart_and_the_next_job(
 
 
 async def test_a_device_can_start_before_there_is_a_job(phone: Phone) -> None:
-    await phone.page.route("**/compute/offer*", lambda to: to.fulfill(body="null"))
+    await phone.page.route(re.compile(r"/compute/offer(\?|$)"), lambda to: to.fulfill(body="null"))
     async with phone.gateway(trains=False):
         await phone.start()
         await phone.shows("#compute-status", "No job is ready")

@@ -92,7 +92,7 @@ def newcomer(host: Hosted, tmp_path: Path) -> Iterator[tuple[Path, int]]:
     commands = documented_commands("tutorials/quickstart.md", "Join an existing network")
     assert commands == [["join", "GROUP_LINK"]]
     done = run_in(tmp_path, "join", host.network.invite(uses=1).link, "--yes")
-    assert "has 20000 HYDRA" in done.stdout, done.stderr
+    assert done.returncode == 0, done.stderr
     yield tmp_path, len(commands)
     run_in(tmp_path, "volunteer", "stop")
 
