@@ -129,7 +129,11 @@ class LearnedPolicy(BatchPolicy):
         self._lead = np.zeros(shape)  # like `surplus`, but over the workers that look alike
 
     def choose(self, bounds: BatchBounds) -> IntArray:
-        """Return each worker's batch size for one step, by water-filling on the costs that the network has adjusted."""
+        """Return each worker's batch size for one step.
+
+        The policy's neural network first adjusts the measured costs of each worker. Water-filling then divides the
+        samples so that, at those costs, all workers finish together.
+        """
         observation, alike = self._observation(bounds)
         sizes = observation.sizes(self.act(observation))
 

@@ -1,7 +1,7 @@
 """Compile a model and its data into a program that trainers can run, and turn the trained result back into a model.
 
 A *program* is a folder of traced computation graphs and initial weights. Trainers and validators run it without knowing
-any model class. Nothing in this package uses the blockchain or the network. Start at `compiler`.
+any model class. This package uses neither the chain nor Hydra's peers. Start at `compiler`.
 
 Before training:
 

@@ -221,13 +221,13 @@ class _Encoded(msgspec.Struct, array_like=True, omit_defaults=True):
 
 
 class VoterReport(msgspec.Struct, frozen=True):
-    """What one validator publishes in the first phase of a vote on a training job: which inputs it holds, and its
-    findings.
+    """What one validator reports in the first phase of a vote on a training job: its inputs and its findings.
 
     It says nothing about an accusation that the validator had no time or no means to recompute.
 
     Attributes:
-        segments: How many of the new certificates' files precede the first that it has found withheld or invalid.
+        segments: How many of the round's segments the validator accepts, counted from the first. A segment is the file
+            of the steps that one certificate covers. The count stops at a file that was withheld or is invalid.
         findings: Its judgment of each accusation, by the accusation's number.
         undelivered: The accusations whose file was withheld. Never one that has failed in this validator's sandbox.
         model: None if it lacks the state after the last certified step. Otherwise the final model's CID, or "" while

@@ -91,7 +91,10 @@ class Roster:
     allows_takeover = False  # one signature would let any trainer void the others' steps
 
     def accepts_founders(self, members: Sequence[str]) -> bool:
-        """Return whether `members` are exactly the trainers on the roster, in its order but from any start."""
+        """Return whether these `members` may form a swarm's first list of members.
+
+        They must be exactly the trainers that the validators have named, in the same cyclic order.
+        """
         return members[0] in self.members and tuple(members) == self._led_by(members[0])
 
     def are_enough_to_found(self, present: Set[str], min_members: int) -> bool:

@@ -18,7 +18,7 @@ from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.wanted_groups import wanted_classes, wanted_conditions, wanted_names
 
 BYTES_PER_CHARACTER = 3
-"""The UTF-8 bytes per character of Tamil, Amharic, Chinese and nearly every other living script."""
+"""The bytes that a campaign allows for each character of a text. UTF-8 needs no more for nearly any living script."""
 MIN_NAME_CHARACTERS = 64
 """The fewest characters that a campaign allows by default for a category's name, however short the examples' are."""
 MIN_RECORDING_SECONDS = 5

@@ -120,8 +120,10 @@ class ChosenJob(NamedTuple):
     Attributes:
         job: The job's spec and terms.
         samples_per_s: This machine's speed, within its CPU limit.
-        sandbox: The sandbox that has reproduced the job's first gradient. The trainer must close it.
-        fault: If not empty, why the job is given up. This wallet has had a place in it, and must leave and claim.
+        sandbox: The job's sandbox, which the trainer must close. It has reproduced the job's first gradient, unless
+            `fault` or `needs_seat` is set.
+        fault: Usually empty. Otherwise the reason why this machine cannot train a job that its wallet has already
+            joined. The trainer then only leaves the job, and claims the pay for its earlier work.
         needs_seat: Whether a hosted network withholds the samples until this wallet has a seat (a place as a trainer).
             The speed is then unknown, and the trainer must call `JobFinder.benchmark` once it has one.
     """

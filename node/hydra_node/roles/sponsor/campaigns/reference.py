@@ -166,7 +166,12 @@ def note_duplicates(note: Note, view: RowView, reference: Sequence[Item]) -> Non
 
 
 def check_size(note: Note, view: RowView, reference: Sequence[Item], *, has_prompts: bool = False) -> None:
-    """Raise InvalidPolicyError if a campaign has too few distinct examples, and warn if it has rather few."""
+    """Check that a campaign's reference set has enough distinct examples, and warn through `note` if it has few.
+
+    Raises:
+        InvalidPolicyError: There are too few examples to judge submissions by. A campaign that `has_prompts` may have
+            fewer, since its prompts already say what is wanted.
+    """
     count = len(distinct_items(view, reference))
     size = f"the reference set has only {count} items that differ"
     if count < MIN_REFERENCE and has_prompts:
