@@ -107,7 +107,7 @@ def test_first_submission(campaign: str, newcomer: tuple[Path, int]) -> None:
     shown = run_in(home, *showing[:-1], campaign).stdout
     assert f"title: {TITLE}" in shown and "commit until: " in shown
     with run_confirmed(home, [campaign if word == "1" else word for word in submitting], ends=True) as lines:
-        assert_prints(lines, f"Submit 50 items under CC0-1.0 to '{TITLE}', bond 2 HYDRA, fee", "you may go offline")
+        assert_prints(lines, f"Submit 50 items under CC0-1.0 to '{TITLE}'?", "you may go offline")
     assert "revealed" in run_in(home, *looking).stdout
     assert count + 3 <= MAX_SUBMIT_COMMANDS
 
