@@ -105,6 +105,8 @@ class TrainingJudge(Judge):
         resources = await self._load()
         if not self._samples_per_s:  # another process has accepted the job
             self._samples_per_s = await resources.compute("the model", partial(sandboxed.measure, resources.settings))
+        if not self._find(events.TrainerJoined):  # such a job could otherwise hold its model in memory for days
+            resources.close()
         spec, terms = resources.spec, resources.terms
         timing = AuditTiming(spec, terms, self._clock, self.job.duration, self.job.window, self._samples_per_s)
         # Ed25519 signatures are deterministic, so the secret outlasts the process. It is never sent.

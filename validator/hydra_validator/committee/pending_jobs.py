@@ -1,6 +1,6 @@
 """A list on disk of the jobs that still need work, so that a restarted validator need not examine all past jobs."""
 
-import contextlib
+import logging
 
 import msgspec
 
@@ -8,6 +8,7 @@ from hydra_node.chain.bindings.events import Accepted
 from hydra_node.chain.contracts.lifecycle import retained_until
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.system import filesystem
+from hydra_node.system.logs import log_refusal
 from hydra_validator.committee.judge import Services, deployment_folder
 
 
@@ -41,10 +42,12 @@ class PendingJobs:
         for job_id in running_jobs(self._history):
             self._due_at.setdefault(job_id, 0)
         if self._due_at != self._saved:
-            with contextlib.suppress(OSError):  # a full disk must not stop a vote; the next call tries again
+            try:
                 filesystem.private_directory(self._file.parent)
                 filesystem.write_private(self._file, msgspec.json.encode(self._due_at))
                 self._saved = self._due_at.copy()
+            except OSError as error:  # a full disk must not stop a vote; the next call tries again
+                log_refusal(logging.getLogger(__name__), "cannot save the list of pending jobs: %s", error)
         return sorted(job_id for job_id, time in self._due_at.items() if time <= now)
 
     def postpone(self, job_id: int, until: int) -> None:
