@@ -26,7 +26,7 @@ from aiohttp.typedefs import Handler, Middleware
 
 from hydra_node.errors import HydraError
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.p2p.transport.rate_limit import subnet_of
+from hydra_node.p2p.transport.rate_limit import RateLimit, subnet_of
 from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
@@ -211,7 +211,8 @@ class WebServer:
         self._headers = _HEADERS | headers
         self._public = urlsplit(public_url.lower()).netloc
         self._sockets: dict[socket.socket, str] = {}  # with their `client_key`, least recently used first
-        self._silent: set[web.RequestHandler] = set()  # connections that have not sent a request yet
+        self._connection_rate = RateLimit()
+        self._silent = set[socket.socket]()  # connections that have not sent a request yet
         self._requests = Counter[str]()  # in progress, by `client_key`
         self._app = web.Application(
             client_max_size=MAX_BODY_BYTES, middlewares=[self._check, self._limit, *middlewares]
@@ -258,7 +259,11 @@ class WebServer:
                 await asyncio.sleep(1.0)  # typically out of file descriptors
                 continue
             with contextlib.suppress(OSError):  # no more are queued; a lasting error shows in the next round
+                # A subnet that floods the server ends the burst, or its handshakes would starve the loop's other tasks.
                 while len(accepted) < ACCEPT_BURST:
+                    _, (latest_address, *_) = accepted[-1]
+                    if not self._connection_rate.allow(subnet_of(latest_address), asyncio.get_running_loop().time()):
+                        break
                     accepted.append(listener.accept())
             self._sockets = {each: subnet for each, subnet in self._sockets.items() if each.fileno() >= 0}
             for client, address in accepted:
@@ -277,8 +282,7 @@ class WebServer:
             largest, _ = Counter(self._sockets.values()).most_common(1)[0]
             oldest = next(each for each, key in self._sockets.items() if key == largest)
             del self._sockets[oldest]
-            with contextlib.suppress(OSError):  # already disconnected
-                oldest.shutdown(socket.SHUT_RDWR)
+            _disconnect(oldest)
 
     async def _connect(self, client: socket.socket, server: web.Server, tls: ssl.SSLContext | None) -> None:
         """Hand a connection to aiohttp, which would wait for its first request without a limit."""
@@ -296,22 +300,24 @@ class WebServer:
         handler.client_socket = client
         timeout = IDLE_SECONDS if tls else None
         protocol = _ShortReads(handler)
-        self._silent.add(handler)
+        self._silent.add(client)
         try:
             await loop.connect_accepted_socket(lambda: protocol, client, ssl=tls, ssl_handshake_timeout=timeout)
         except OSError as error:
             log.debug("handshake failed: %s", error)
-        loop.call_later(IDLE_SECONDS, self._close_if_silent, handler)
+        # The timer outlives a closed connection, so it must not refer to the handler, which holds what the client sent.
+        loop.call_later(IDLE_SECONDS, self._close_if_silent, client)
 
-    def _close_if_silent(self, handler: web.RequestHandler) -> None:
-        if handler in self._silent:
-            self._silent.remove(handler)
-            handler.force_close()
+    def _close_if_silent(self, client: socket.socket) -> None:
+        if client in self._silent:
+            self._silent.remove(client)
+            _disconnect(client)
 
     @web.middleware
     async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Reject what other sites send through their visitors' browsers: DNS rebinding and forged requests."""
-        self._silent.discard(request.protocol)
+        assert isinstance(request.protocol, _Connection)
+        self._silent.discard(request.protocol.client_socket)
         host = request.host.lower()
         origin = request.headers.get(hdrs.ORIGIN)
         # In DNS rebinding, an attacker points its own domain at this address. The browser then sends that domain as the
@@ -389,6 +395,11 @@ class WebServer:
         """Return each static file's bytes by its relative path, so that no request's path reaches the file system."""
         found = [path for path in self._folder.rglob("*") if path.suffix in _TYPES]
         return {path.relative_to(self._folder).as_posix(): path.read_bytes() for path in found}
+
+
+def _disconnect(client: socket.socket) -> None:
+    with contextlib.suppress(OSError):  # already disconnected
+        client.shutdown(socket.SHUT_RDWR)
 
 
 def is_allowed_host(host: str) -> bool:

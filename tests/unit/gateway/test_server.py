@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime
+import gc
 import hashlib
 import itertools
 import json
@@ -12,6 +13,7 @@ import select
 import socket
 import ssl
 import sys
+import weakref
 from collections import Counter
 from collections.abc import AsyncIterator
 from functools import partial
@@ -33,6 +35,7 @@ from hydra_node.gateway import server
 from hydra_node.gateway.data import campaigns, relayer, routes, uploads
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p import tasks
+from hydra_node.p2p.transport import rate_limit
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.web import server as web_server
@@ -177,6 +180,43 @@ async def test_a_client_cannot_leave_megabytes_in_the_servers_memory(sent: bytes
         with contextlib.closing(writer), contextlib.suppress(ConnectionError):
             writer.write(sent)
             assert await asyncio.wait_for(reader.read(), web_server.IDLE_SECONDS / 2) == b""
+
+
+async def test_a_closed_connection_holds_no_memory() -> None:
+    handlers = weakref.WeakSet[web.RequestHandler]()
+
+    async def note(request: web.Request) -> web.Response:
+        handlers.add(request.protocol)
+        return web.Response()
+
+    async with server.Gateway([web.post("/busy", note)]).running("127.0.0.1", 0) as port:
+        for _ in range(20):
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            with contextlib.closing(writer):
+                writer.write(OPEN_HEAD + b"Connection: close\r\n\r\n")
+                assert b"200" in await reader.read()
+        gc.collect()
+        assert len(handlers) <= 2  # the latest may still be closing
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems have only one loopback address")
+def test_a_flood_of_connections_leaves_turns_for_other_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rate_limit, "BURST", 10)
+    monkeypatch.setattr(rate_limit, "REQUESTS_PER_SECOND", 0)
+
+    async def count_turns() -> int:
+        async with serving() as (_, port):
+            with contextlib.ExitStack() as held:
+                connect = partial(socket.create_connection, ("127.0.0.1", port), 5, ("127.0.0.2", 0))
+                *_, last = [held.enter_context(connect()) for _ in range(300)]
+                last.sendall(b"GET /subnet HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                turns = 0
+                while not select.select([last], [], [], 0)[0]:
+                    turns += 1
+                    await asyncio.sleep(0)
+                return turns
+
+    assert tasks.run(count_turns()) > 250
 
 
 async def test_one_connection_carries_many_requests_and_large_bodies() -> None:
