@@ -15,6 +15,7 @@ from enum import IntEnum
 from pathlib import Path
 from typing import Any
 
+from huggingface_hub.constants import HF_HUB_CACHE
 from sklearn.datasets import load_wine
 
 from harness.homes import Home, Homes
@@ -63,7 +64,9 @@ class Group:
             "HYDRA_BUSY_LIMIT": "1",
             "HYDRA_ON_BATTERY": "yes",
             "OMP_NUM_THREADS": "1",
-            "PYTHONPATH": os.environ.get("PYTHONPATH", ""),
+            "PYTHONPATH": str(Path(__file__).resolve().parents[1]),  # for the scripts of the benchmarks
+            "HF_HUB_CACHE": HF_HUB_CACHE,
+            "HF_HUB_OFFLINE": "1",  # no route leads out of the emulation
         }
         shell = [
             "env",
@@ -82,8 +85,8 @@ class Group:
         """Run a command, and return its last event of each kind. Raises ProcessFailedError if it fails."""
         return finish(self.start(computer, *arguments))
 
-    def set_up(self) -> None:
-        """Type one command on the host and one on each member's computer. Then the host lets Ann sponsor."""
+    def set_up(self) -> Event:
+        """Start the host and the members' trainers, let Ann sponsor, and return the host's invitation."""
         invitation = self.run(Computer.HOST, "host", "start")["invitation"]
 
         def join(member: Computer) -> None:
@@ -92,6 +95,7 @@ class Group:
         with ThreadPoolExecutor() as pool:
             list(pool.map(join, MEMBERS))
         self.run(Computer.HOST, "host", "allow", Computer.ANN.name.lower())
+        return invitation
 
     def start_job(self, sponsor: Computer, out: str, *options: str) -> supervisor.Child:
         """Start the command of a default job on 178 rows, which exports its model into `out` in the sponsor's home."""
@@ -113,10 +117,10 @@ class Group:
         return pids
 
 
-def finish(command: supervisor.Child) -> dict[str, Event]:
+def finish(command: supervisor.Child, seconds: float = COMMAND_SECONDS) -> dict[str, Event]:
     """Wait for a command's success, and return its last event of each kind. Raises ProcessFailedError."""
     with contextlib.suppress(subprocess.TimeoutExpired):
-        command.process.wait(COMMAND_SECONDS)
+        command.process.wait(seconds)
     if command.process.returncode != 0:
         raise command.failure("it had succeeded")
     return {str(event["event"]): dict(event) for event in command.new_events() if "event" in event}

@@ -1,0 +1,172 @@
+"""The phones of `benchmarks.story`, which runs this module on a computer in the host's room.
+
+    python -m benchmarks.support.speakers record LINK FOLDER NOTES [--people 30]
+    python -m benchmarks.support.speakers listen NOTES [--clips 20]
+
+In the first command, scripted people join with the class's LINK, and answer each sentence that the page gives them
+with its recording from FOLDER. A tenth of the recordings is spoiled. In the second, each person listens to some clips.
+The file NOTES passes the people's links and the spoiled sentences from the first command to the second.
+"""
+
+import argparse
+import asyncio
+import json
+import math
+import unicodedata
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from benchmarks.recording_quality import SPOILED, Spoiling, SpokenClip, spoil
+from benchmarks.support.recording_phone import CLIPS_AT_ONCE, encode_recordings
+from harness import recognizers
+from harness.scripted_person import POLL_SECONDS, ScriptedPerson
+from hydra_node.datasets import audio
+
+CAMPAIGN = 1
+LISTENER_ERROR = 0.05
+"""The share of a listener's votes that are wrong, in either direction."""
+REASONS = {
+    Spoiling.WRONG_SENTENCE: "wrong_words",
+    Spoiling.CUT_OFF: "cut_off",
+    Spoiling.SILENCE: "hard_to_hear",
+    Spoiling.CLIPPING: "hard_to_hear",
+    Spoiling.NOISE: "hard_to_hear",
+}
+
+
+class Notes(msgspec.Struct):
+    """The `links` of all people, the number of `clips` that they sent, and the fault of each `spoiled` sentence."""
+
+    links: list[str] = []
+    clips: int = 0
+    spoiled: dict[str, Spoiling] = {}
+
+
+def sentence_key(text: str) -> str:
+    """Return a sentence in a form that does not depend on its spacing, or on the encoding of its letters."""
+    return " ".join(unicodedata.normalize("NFC", text).split())
+
+
+def sentence_in(cells: Sequence[Mapping[str, str]]) -> str:
+    """Return the sentence among the cells that the page shows for a prompt or a clip."""
+    [text] = (cell["text"] for cell in cells if "text" in cell)
+    return sentence_key(text)
+
+
+@dataclass
+class RecordingSession:
+    """People who share one set of `recordings`, which holds a file for each sentence."""
+
+    recordings: Mapping[str, Path]
+    random: np.random.Generator
+    notes: Notes = field(default_factory=Notes)
+    _taken: list[int] = field(default_factory=list)
+    _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    def say(self, sentence: str) -> audio.Clip:
+        """Return the recording of a sentence or, one time in ten, a spoiled one."""
+        if self.random.random() >= SPOILED:
+            return self._read(sentence)
+        fault = list(Spoiling)[self.random.integers(len(Spoiling))]
+        self.notes.spoiled[sentence] = fault
+        spoiled = spoil(fault, SpokenClip(self._read(sentence), sentence, ""), list(self.recordings), self.random)
+        # The page decides which sentence a clip has, so a wrong sentence takes the sound of another one.
+        return spoiled.clip if spoiled.text == sentence else self._read(spoiled.text)
+
+    def _read(self, sentence: str) -> audio.Clip:
+        return audio.decode(self.recordings[sentence].read_bytes())
+
+    async def _next_prompts(self, person: ScriptedPerson, count: int) -> list[dict[str, Any]]:
+        # Each sentence has one recording, which a second person could only copy. So people skip what others have read.
+        async with self._turn:
+            skipped = json.dumps(self._taken).encode()
+            prompts: list[dict[str, Any]] = await person.ask(
+                f"/data/campaigns/{CAMPAIGN}/prompts", skipped, count=count
+            )
+            self._taken += [each["index"] for each in prompts]
+        return prompts
+
+    async def contribute(self, link: str, clips: int) -> None:
+        """Let the person with this `link` send up to so many `clips`, and wait until the validator may fetch them."""
+        async with ScriptedPerson.opening(link) as person:
+            campaign = await person.wait_for_campaign(CAMPAIGN)
+            while clips and (prompts := await self._next_prompts(person, min(clips, CLIPS_AT_ONCE))):
+                spoken = iter([self.say(sentence_in(each["cells"])) for each in prompts])
+                body = encode_recordings(campaign, [each["index"] for each in prompts], spoken.__next__)
+                submission = await person.submit(campaign, body)
+                await person.poll_until(CAMPAIGN, submission["id"], "revealed")
+                clips -= len(prompts)
+                self.notes.clips += len(prompts)
+
+
+async def record(link: str, folder: Path, people: int) -> Notes:
+    """Let some `people` join with the class's `link`, and share the recordings in a `folder` equally."""
+    listed = recognizers.list_recordings(folder)
+    recordings = dict(zip(map(sentence_key, listed.texts), listed.paths, strict=True))
+    session = RecordingSession(recordings, np.random.default_rng(0))
+    for number in range(1, people + 1):
+        async with ScriptedPerson.opening(link, f"Speaker {number}") as person:
+            session.notes.links.append(person.link)
+    share = math.ceil(len(recordings) / people)
+    await asyncio.gather(*(session.contribute(each, share) for each in session.notes.links))
+    return session.notes
+
+
+async def listen(link: str, clips: int, notes: Notes, random: np.random.Generator) -> Counter[str]:
+    """Let the person with this `link` vote on up to so many `clips`, and count the verdicts.
+
+    A script cannot hear. It looks up whether a clip is spoiled, and errs as often as `LISTENER_ERROR` says.
+    """
+    verdicts = Counter[str]()
+    async with ScriptedPerson.opening(link) as person:
+
+        async def ask(action: str, **fields: str) -> Any:
+            return await person.ask(
+                "/listening", json.dumps({"action": action, "campaign": CAMPAIGN, **fields}).encode()
+            )
+
+        while verdicts.total() < clips and (clip := await ask("listen")):
+            fault = notes.spoiled.get(sentence_in(clip["cells"]))
+            verdict = REASONS[fault] if fault else "keep"
+            if random.random() < LISTENER_ERROR:
+                verdict = "keep" if fault else "other"
+            await ask("vote", ticket=clip["ticket"], verdict=verdict)
+            verdicts[verdict] += 1
+            await asyncio.sleep(POLL_SECONDS)  # the time of listening
+    return verdicts
+
+
+async def listen_together(notes: Notes, clips: int) -> Counter[str]:
+    listeners = (listen(link, clips, notes, np.random.default_rng(number)) for number, link in enumerate(notes.links))
+    return sum(await asyncio.gather(*listeners), Counter[str]())
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    commands = parser.add_subparsers(dest="command", required=True)
+    recording = commands.add_parser("record")
+    recording.add_argument("link")
+    recording.add_argument("folder", type=Path)
+    recording.add_argument("notes", type=Path)
+    recording.add_argument("--people", type=int, default=30)
+    listening = commands.add_parser("listen")
+    listening.add_argument("notes", type=Path)
+    listening.add_argument("--clips", type=int, default=20)
+    options = parser.parse_args()
+    if options.command == "record":
+        notes = asyncio.run(record(options.link, options.folder, options.people))
+        options.notes.write_bytes(msgspec.json.encode(notes))
+    else:
+        notes = msgspec.json.decode(options.notes.read_bytes(), type=Notes)
+        verdicts = asyncio.run(listen_together(notes, options.clips))
+        print(json.dumps({"event": "listened", "votes": verdicts.total(), "verdicts": verdicts}))
+
+
+if __name__ == "__main__":
+    main()
