@@ -264,7 +264,7 @@ class HostedNetwork:
         if state.former_host:
             problems.append(f"this computer's address has changed from {state.former_host}. {_AFTER_A_MOVE}")
         if not extras.installed(extras.Extra.VALIDATOR):
-            problems.append('campaigns are declined until you run, in the Hydra checkout: pip install ".[validator]"')
+            problems.append(f"campaigns are declined until you {extras.how_to_install(extras.Extra.VALIDATOR)}")
         invitations = [each for each in self._book().invitations if not each.is_revoked]
         isolation_advice = reach.ISOLATION_ADVICE if reach.serves_phones_directly(self._folder.options()) else ""
         return HostStatus(

@@ -5,10 +5,14 @@ extra from pyproject.toml. An entry point runs inside `explain_missing_imports`,
 Code that would reach such an import only after it has spent tokens, or only in a child process, calls `require` first.
 """
 
+import importlib.metadata
 import importlib.util
+import json
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import StrEnum, auto
+from pathlib import Path
 
 from hydra_node.errors import HydraError
 
@@ -43,6 +47,12 @@ MODULES = {
     Extra.GPU: ("pyopencl",),
 }
 """The top-level Python modules that each group of optional dependencies installs."""
+
+_TOOL_INSTALLERS = {
+    "uv-receipt.toml": "uv tool install --compile-bytecode --torch-backend cpu",
+    "pipx_metadata.json": "pipx install --force",
+}
+"""The command of each installer of applications, by the file that the installer leaves in its environments."""
 
 
 def installed(extra: Extra | str) -> bool:
@@ -81,8 +91,23 @@ def _missing(extra: Extra) -> list[str]:
 
 
 def _error(module: str, extras: list[Extra]) -> HydraError:
-    # Hydra is not on PyPI, where its name could be a stranger's package, so the command names the directory.
-    return HydraError(
-        f"this needs the Python module {module}, which is not installed",
-        remedy=f'in the Hydra checkout, run: pip install ".[{",".join(extras)}]"',
-    )
+    return HydraError(f"this needs the Python module {module}, which is not installed", remedy=how_to_install(*extras))
+
+
+def how_to_install(*extras: str) -> str:
+    """Return the advice, such as "run: pipx install ...", that adds some `extras` to this installation of Hydra.
+
+    The command uses the same installer and the same source as the installation did. It never gives only Hydra's name,
+    because Hydra is not on PyPI, where that name could be a stranger's package.
+    """
+    installers = [command for marker, command in _TOOL_INSTALLERS.items() if Path(sys.prefix, marker).exists()]
+    if not installers:
+        return f'run in the Hydra checkout: pip install ".[{",".join(extras)}]"'
+    # The installer has recorded the source as PEP 610 says.
+    origin = json.loads(importlib.metadata.distribution("hydra-node").read_text("direct_url.json") or "{}")
+    source = ("git+" if "vcs_info" in origin else "") + origin.get("url", "URL")
+    if revision := origin.get("vcs_info", {}).get("requested_revision"):
+        source += f"@{revision}"
+    # These installers replace the whole environment, so the command must repeat the extras that it already has.
+    names = sorted({*extras, *filter(installed, Extra)})
+    return f'run: {installers[0]} "hydra-node[{",".join(names)}] @ {source}"'

@@ -10,6 +10,7 @@ from contextlib import chdir
 from pathlib import Path
 
 from hydra_node.errors import HydraError
+from hydra_node.system.extras import how_to_install
 
 
 def connect(address: str) -> Callable[[], None]:
@@ -32,7 +33,7 @@ def connect(address: str) -> Callable[[], None]:
     except (ImportError, ConnectionError, ValueError, RuntimeError) as error:
         raise HydraError(
             f"cannot connect to a Ray cluster at {address!r} ({error})",
-            remedy='run `pip install ".[cluster]"` in the Hydra checkout and `ray start --head`, or omit --ray',
+            remedy=f"omit --ray, or run `ray start --head`. To install Ray, {how_to_install('cluster')}",
         ) from error
     if on_terminate is not None and signal.getsignal(signal.SIGTERM) != on_terminate:
         signal.signal(signal.SIGTERM, on_terminate)  # Ray's handler would exit without the command's cleanup

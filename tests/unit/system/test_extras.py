@@ -88,3 +88,20 @@ def test_a_gpu_needs_pyopencl(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyopencl", None)
     with pytest.raises(HydraError, match=r"\[gpu\]"):
         devices.require("opencl:0")
+
+
+@pytest.mark.parametrize(
+    ("marker", "installer"), [("uv-receipt.toml", "uv tool install"), ("pipx_metadata.json", "pipx install")]
+)
+def test_the_advice_repeats_how_hydra_was_installed(marker, installer, tmp_path, monkeypatch) -> None:
+    (tmp_path / marker).touch()
+    record = tmp_path / "hydra_node-1.dist-info"
+    record.mkdir()
+    origin = '{"url": "https://example.org/hydra", "vcs_info": {"vcs": "git", "requested_revision": "v1"}}'
+    (record / "direct_url.json").write_text(origin)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    monkeypatch.setattr(extras, "installed", lambda extra: extra == "audio")
+    advice = extras.how_to_install("sponsor")
+    assert advice.startswith(f"run: {installer}")
+    assert advice.endswith('"hydra-node[audio,sponsor] @ git+https://example.org/hydra@v1"')

@@ -4,8 +4,7 @@ import asyncio
 import logging
 import random
 import threading
-
-import miniupnpc
+from typing import Any
 
 from hydra_node.p2p.address import is_public
 from hydra_node.p2p.errors import PeerError
@@ -41,7 +40,7 @@ class PortMapping:
         self.external_host = ""
         self.failure = ""
         self._port = port
-        self._router: miniupnpc.UPnP | None = None
+        self._router: Any = None  # a miniupnpc.UPnP, which has no types
         self._leases: set[tuple[int, str]] = set()
         # A canceled `renew` continues on its thread, and must not add a lease after `remove` has finished.
         self._lock = threading.Lock()
@@ -71,7 +70,7 @@ class PortMapping:
                 self.external_port = None
                 self.failure = str(error)
 
-    def _map(self, router: miniupnpc.UPnP) -> int:
+    def _map(self, router: Any) -> int:
         """Forward the first external port that the router grants, and return it. Raises PeerError."""
         for external in (self.external_port or self._port, *random.sample(_DYNAMIC_PORTS, OTHER_PORTS)):
             refusal = self._lease(router, external, "TCP")
@@ -80,7 +79,7 @@ class PortMapping:
                 return external
         raise PeerError(f"the router refused to open a port with UPnP ({refusal})")
 
-    def _lease(self, router: miniupnpc.UPnP, external: int, protocol: str) -> str:
+    def _lease(self, router: Any, external: int, protocol: str) -> str:
         """Request one mapping. Return the router's reason if it refuses, and "" otherwise."""
         for seconds in (LEASE_SECONDS, _PERMANENT):
             try:
@@ -105,8 +104,12 @@ class PortMapping:
                     log.warning("the router did not close %s port %d: %s", protocol, external, error)
 
 
-def _find_router() -> miniupnpc.UPnP:
+def _find_router() -> Any:
     """Search the local network for a router. Raises PeerError."""
+    try:
+        import miniupnpc
+    except ModuleNotFoundError:
+        raise PeerError("Hydra cannot ask the router for a port without miniupnpc, which needs Python 3.13") from None
     router = miniupnpc.UPnP()
     router.discoverdelay = DISCOVERY_MS
     try:
@@ -117,7 +120,7 @@ def _find_router() -> miniupnpc.UPnP:
     return router
 
 
-def _public_host(router: miniupnpc.UPnP) -> str:
+def _public_host(router: Any) -> str:
     """Return a router's address on the internet, which may change at any time. Raises PeerError if it has none."""
     try:
         external_host = router.externalipaddress()

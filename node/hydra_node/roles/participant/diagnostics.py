@@ -141,7 +141,7 @@ def check_devices() -> list[Finding]:
     No finding counts as a problem, since the CPU can do all work.
     """
     if not extras.installed(extras.Extra.GPU):
-        return [Finding("opencl", 'not checked; to use a GPU, run in the Hydra checkout: pip install ".[gpu]"')]
+        return [Finding("opencl", f"not checked; to use a GPU, {extras.how_to_install(extras.Extra.GPU)}")]
     try:
         descriptions = devices.describe_opencl_devices()
     except HydraError as error:
