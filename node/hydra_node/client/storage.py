@@ -1,14 +1,19 @@
-"""List and remove the content that a wallet's node keeps on disk."""
+"""List and remove the content that a wallet's node keeps on disk, and copy it to and from the public IPFS network.
+
+Hydra's peers use the CIDs of IPFS, but not its Bitswap protocol, so the two networks cannot exchange blocks directly.
+Nothing crosses unless the user asks for it. A Kubo daemon announces every block that it has, which would disclose a
+submission before its reveal. And if peers' requests reached Kubo, anybody could make this node distribute anything.
+"""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum, auto
 
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.bridge import copy_from_kubo, copy_to_kubo
+from hydra_node.ipfs.kubo.client import IpfsClient
 
 
 class ContentState(StrEnum):
@@ -71,7 +76,12 @@ class Storage:
         Raises:
             HydraError: No daemon is set, the network is a hosted one, this node lacks the content, or Kubo fails.
         """
-        copy_to_kubo(self._store, Cid.parse(self._resolve(cid)), self._require_kubo())
+        root = Cid.parse(self._resolve(cid))
+        with self._connect_to_kubo() as kubo:
+            # Send every block first, or Kubo would search its network for the missing ones.
+            for block in self._store.walk(root):
+                kubo.put_block(replace(block, version=1), self._store.get(block))
+            kubo.pin(root)
 
     def fetch(self, cid: str) -> None:
         """Download content from IPFS through the Kubo daemon of the setting `ipfs_api`, and pin it in this node.
@@ -79,13 +89,18 @@ class Storage:
         Raises:
             HydraError: No daemon is set, the network is a hosted one, or the content is not found.
         """
-        copy_from_kubo(self._store, Cid.parse(self._resolve(cid)), self._require_kubo())
+        root = Cid.parse(self._resolve(cid))
+        with self._connect_to_kubo() as kubo:
+            for block in self._store.walk(root):  # which reads the links of a block only after it has yielded the block
+                if not self._store.has(block):
+                    self._store.put(block, kubo.block(block))  # which verifies the block against its CID
+        self._store.pin(root)
 
-    def _require_kubo(self) -> str:
+    def _connect_to_kubo(self) -> IpfsClient:
         if not self._kubo_api:
             remedy = "on a public network, start `ipfs daemon` and run: hydra-node config set ipfs_api ADDRESS"
             raise HydraError("this node uses no Kubo daemon", remedy=remedy)
-        return self._kubo_api
+        return IpfsClient(self._kubo_api)
 
     def _pins(self) -> dict[Cid, tuple[str, Cid]]:
         return {pin: tags.read(self._store, pin) for pin in self._store.pins()}

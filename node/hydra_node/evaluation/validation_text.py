@@ -4,8 +4,7 @@ from hydra_node.evaluation.curve import PATIENCE, CurvePoint, ValidationCurve
 from hydra_node.evaluation.metrics import Estimate, Metric, Verdict
 from hydra_node.evaluation.results import Assessment, Baseline, Slice, WordScore
 from hydra_node.events import Validated
-from hydra_node.models.text_preview import preview_text
-from hydra_node.system.terminal import pluralize
+from hydra_node.system.terminal import pluralize, preview_text
 
 NO_IMPROVEMENT = f"because {PATIENCE} checkpoints in a row brought no improvement"
 ONE_ANSWER = "gives the same answer for every row"

@@ -6,10 +6,14 @@ which takes a deposit called the bond, and costs the trainers who signed the ste
 """
 
 import asyncio
+import logging
+import signal
 import time
 from collections.abc import Callable
+from contextlib import chdir
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 
 import joblib
 
@@ -37,7 +41,8 @@ from hydra_node.runner.verification import CertifiedJob, FalseCertifiedStep, Sta
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import report_if_canceled
 from hydra_node.session.session import Session
-from hydra_node.system import ray_cluster, terminal
+from hydra_node.system import terminal
+from hydra_node.system.extras import how_to_install
 
 PROGRESS_SECONDS = 5.0
 
@@ -270,10 +275,39 @@ def verify_job(session: Session, number: int, *, accuse: bool, threads: int | No
 
     kept = KeptCheckpoints.of_job(session.config.home, client, number)
     thread_count = threads or joblib.cpu_count()
-    leave_cluster = ray_cluster.connect(ray) if ray else None
+    leave_cluster = _connect_to_ray(ray) if ray else None
 
     async def replay(report: Listener) -> bool:
         job = JobVerification(WalletNode(session), client, number, report, kept, thread_count, leave_cluster, accuse)
         return await job.run()
 
     return session.run(replay)
+
+
+def _connect_to_ray(address: str) -> Callable[[], None]:
+    """Connect this process to the Ray cluster at an address, and return a blocking function that disconnects.
+
+    A connection that already exists is used, and is never closed. Raises HydraError if the cluster cannot be reached.
+
+    Ray exchanges pickled objects, so a cluster and its client can run any code on each other.
+    "auto" is the cluster that this machine is part of. Call this before starting threads that use relative paths,
+    because it briefly changes the current directory.
+    """
+    on_terminate = signal.getsignal(signal.SIGTERM)
+    try:
+        import ray
+
+        if ray.is_initialized():
+            return lambda: None  # the connection belongs to the user's own code, such as a notebook
+        # Ray's workers import first from the directory in which the client connected, which may be anyone's.
+        with chdir(Path(__file__).parents[2]):
+            ray.init(address, log_to_driver=False, logging_level=logging.WARNING)
+    except (ImportError, ConnectionError, ValueError, RuntimeError) as error:
+        raise HydraError(
+            f"cannot connect to a Ray cluster at {address!r} ({error})",
+            remedy=f"omit --ray, or run `ray start --head`. To install Ray, {how_to_install('cluster')}",
+        ) from error
+    if on_terminate is not None and signal.getsignal(signal.SIGTERM) != on_terminate:
+        signal.signal(signal.SIGTERM, on_terminate)  # Ray's handler would exit without the command's cleanup
+    disconnect: Callable[[], None] = ray.shutdown
+    return disconnect

@@ -2,7 +2,7 @@
 
 - Processes: `processes` starts them safely, `supervisor` manages those that run in the background, and `sandbox`
   confines those that handle untrusted data. `windows` stands in for sessions and signals there. `autostart` runs a
-  command at login, `threads` has a thread pool, and `ray_cluster` connects to Ray.
+  command at login, and `threads` has a thread pool.
 - Resources: `memory`, `allocator`, `priority` and `power`.
 - Files and text: `filesystem`, `file_names` and `terminal` hide the differences between Linux, Windows and macOS, and
   `logs` configures logging.

@@ -103,3 +103,14 @@ def format_number(value: float, sign: str = "-") -> str:
 def pluralize(count: int, noun: str) -> str:
     """Format a count with its noun: "1 item", "2 items"."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
+def preview_text(text: str, limit: int) -> str:
+    """Return an untrusted text as one printable line, shortened to about `limit` characters.
+
+    Control characters are escaped, so that they cannot act on a terminal. A long text loses its middle.
+    """
+    escaped = "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
+    if len(escaped) <= limit:
+        return escaped
+    return f"{escaped[: limit // 2]} ... {escaped[-limit // 2 :]}"

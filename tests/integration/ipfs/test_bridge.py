@@ -6,10 +6,10 @@ import pytest
 
 from hydra_node import Client, Config, HydraError
 from hydra_node.chain.rpc.hosted_url import HostAccess
+from hydra_node.client.storage import Storage
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import CorruptBlockError, StorageUnavailableError
 from hydra_node.ipfs.ipld.unixfs import cid_of
-from hydra_node.ipfs.kubo.bridge import copy_from_kubo
 from hydra_node.ipfs.kubo.client import check_api_address
 from tests.support.ipfs.server import serving
 
@@ -19,10 +19,10 @@ def test_a_forged_block_is_not_stored(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setattr(forging, "get", lambda _cid: b"forged")
     with serving(forging) as kubo:
         with pytest.raises(CorruptBlockError):
-            copy_from_kubo(store, cid, kubo.api)
+            Storage(store, str, kubo.api).fetch(str(cid))
         assert not store.has(cid)
         monkeypatch.setattr(forging, "get", lambda _cid: b"genuine")
-        copy_from_kubo(store, cid, kubo.api)
+        Storage(store, str, kubo.api).fetch(str(cid))
     assert store.get(cid) == b"genuine"
 
 

@@ -1,6 +1,5 @@
 """The RPC API of Kubo, the reference implementation of IPFS, through which blocking code adds and reads content.
 
 `client` speaks that API, and is where to start reading. It normally talks to `server`, which each Hydra node embeds.
-`bridge` copies content to and from a real Kubo daemon, and `sandbox_pipe` gives a sandboxed process a restricted
-client.
+It works with a real Kubo daemon too. `sandbox_pipe` gives a sandboxed process a restricted client.
 """

@@ -47,9 +47,8 @@ from hydra_node.models.hyperparameters import (
 from hydra_node.models.options import ANOTHER_MODEL, InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.models.sample_order import open_spool
-from hydra_node.models.text_preview import preview_text
 from hydra_node.system import filesystem
-from hydra_node.system.terminal import pluralize
+from hydra_node.system.terminal import pluralize, preview_text
 
 _CHECKED_ROWS = 8
 
