@@ -25,15 +25,15 @@ from tests.support.tutorials import blocks_in
 README = ROOT / "README.md"
 BLOCKS = [[line.partition(" #")[0].strip() for line in block] for block in blocks_in(README)]
 # A further block fails here, until a test runs it.
-SET_UP, TRAIN_LOCALLY, HOST, JOIN, TRAIN_TOGETHER, COLLECT, FINISH = BLOCKS
+SET_UP, HOST, JOIN, TRAIN_TOGETHER, COLLECT, FINISH, TRAIN_LOCALLY = BLOCKS
+INSTALL = "uv tool install --compile-bytecode git+URL"
 NOT_RUN = {
     "git clone URL hydra && cd hydra",
     # These are parts of `make verify`.
     "make demo",
     "make test",
     # tests/toolchain/test_base_install.py covers the base installation.
-    "python3 -m venv .venv",
-    "pip install .",
+    INSTALL,
 }
 ACTIVATE = ". .venv/bin/activate"
 BASE_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
@@ -62,6 +62,8 @@ class Terminal:
         environment |= {"OMP_NUM_THREADS": "1", "HYDRA_THREADS": "1", "HYDRA_BUSY_LIMIT": "1"}
         printed = ""
         for command in commands:
+            if command == INSTALL:  # which would put Hydra on the path
+                self._prelude.append(ACTIVATE)
             if command in NOT_RUN:
                 continue
             done = subprocess.run(
