@@ -34,8 +34,8 @@ from benchmarks.recognizer import note, train_with_hydra
 from benchmarks.support import result
 from benchmarks.support.speakers import CAMPAIGN, Notes, sentence_key
 from harness import hosted_group, recognizers
+from harness.error_rates import character_error, word_error
 from harness.hosted_group import Computer, Group, finish
-from hydra_node.evaluation.transcripts import character_error, word_error
 from hydra_node.models.recipe import SPEECH_MODEL
 
 MODE = result.Mode.PAID
