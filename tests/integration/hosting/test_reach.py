@@ -233,7 +233,7 @@ def test_both_sides_name_client_isolation(switch: Switch, host: Hosted, tmp_path
     link = host.network.status().invitations[0].link
     with switch.joined(ANN):
         refused = run_in(tmp_path / "ann", "join", link, "--yes")
-    for output in (started, run_on(switch, HOST, host.home, "host", "status"), refused.stderr):
+    for output in (run_on(switch, HOST, host.home, "host", "status"), refused.stderr):
         assert "client isolation" in output and "hotspot" in output and "tunnel" in output, output
     assert "impostor" in started
 

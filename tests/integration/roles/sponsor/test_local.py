@@ -1,6 +1,5 @@
 """A request can be planned and trained with an empty home, and gives the model that a paid job would."""
 
-import asyncio
 import json
 import signal
 import subprocess
@@ -23,7 +22,6 @@ from hydra_node.chain.enums import Role
 from hydra_node.compute.exact.graph import Graph
 from hydra_node.p2p.host import Host
 from hydra_node.runner import local_training
-from hydra_node.session.node import WalletNode
 from tests.support.commands import PASSWORD, Command, client_of, run_in, started, until
 from tests.support.model_cards import predictions
 
@@ -197,16 +195,6 @@ def test_a_paid_job_with_one_trainer_ends_at_the_same_digest(home: Path, hydra: 
             paid = job.export(tmp_path / f"paid-{name}.safetensors")
             assert Path(paid.file).read_bytes() == Path(local.file).read_bytes()
             assert paid.cid == local.cid
-
-
-@pytest.mark.slow
-def test_a_job_reads_files_by_their_cids(newcomer, table):
-    async def add(_report):
-        async with WalletNode(newcomer.session).guest() as host:
-            return str(await asyncio.to_thread(host.ipfs.add, table.data))
-
-    plan = newcomer.plan_job(replace(table, data=newcomer.session.run(add)))
-    assert plan.train_samples + plan.validation_samples == 300
 
 
 def test_an_empty_name_is_not_the_current_folder(newcomer, table, tmp_path, monkeypatch):

@@ -16,6 +16,7 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.evaluation import comparison, outcome_text
 from hydra_node.evaluation.holdout import Holdout, HoldoutRows, open_holdout
+from hydra_node.evaluation.results import Validation
 from hydra_node.models import saving
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface.base_model import locate
@@ -157,7 +158,8 @@ def test_texts_are_grouped_by_a_column_that_the_model_does_not_read(ipfs):
 @pytest.mark.slow
 def test_a_generator_has_the_loss_that_training_measures(ipfs):
     trained, loss = train(ipfs, "llama", write("data.json", ROWS[Task.CAUSAL_LM][:1] * 8), steps=3)
-    [outcome] = measure(ipfs, [trained], Holdout("data.json", (), ReadOptions()))
+    own = trained._replace(validation=Validation())  # another machine's chat template is never run
+    [outcome] = measure(ipfs, [own], Holdout("data.json", (), ReadOptions()))
     answer_bytes = len(ROWS[Task.CAUSAL_LM][0]["completion"])
     bits = loss / math.log(2) * (answer_bytes + 1)  # each byte is a token, and another token ends the answer
     assert outcome.overall.score.value == pytest.approx(bits / answer_bytes, rel=0.02)
