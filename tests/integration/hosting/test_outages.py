@@ -136,10 +136,10 @@ def test_an_idle_day_takes_no_space_and_a_campaign_still_closes_on_time(
     assert opened.invite().max_items == 2, "nobody reads a sentence twice"
     assert reserved_bytes() > 0.1 * HOUR * 32_000
     let_hours_pass(host, 1)
-    size, head = size_of(host.folder.path), fresh(chain).head
+    size, head = size_of(host.folder.path), fresh(chain).latest_block_number
     let_hours_pass(host, 23)
     assert size_of(host.folder.path) - size <= 100_000
-    assert fresh(chain).head == head, "no block was needed"
+    assert fresh(chain).latest_block_number == head, "no block was needed"
 
     before = chain_time(chain.rpc)
     host.network.stop()

@@ -151,7 +151,7 @@ def test_a_step_that_would_put_a_strangers_name_into_the_state_is_refused(job: R
 
 def test_an_oversized_file_is_dismissed(job: RecordedJob, monkeypatch: pytest.MonkeyPatch) -> None:
     step = job.restart().step({EVE: negated})
-    monkeypatch.setattr(accusations, "evidence_limit", lambda _: 1000)
+    monkeypatch.setattr(accusations, "max_evidence_bytes", lambda _: 1000)
     assert job.judge(job.accuse(step.signed, step.before)) == Judgment()
 
 
