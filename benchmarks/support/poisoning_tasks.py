@@ -5,7 +5,7 @@ import gzip
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from typing import NamedTuple
 
 import numpy as np
@@ -18,8 +18,9 @@ from harness import data
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.models import builtin, hyperparameters
-from hydra_node.models.builtin import LABEL_SMOOTHING, TableNetwork, build_table_network
 from hydra_node.models.recipe import SmallModel
+from hydra_node.models.tables.network import LABEL_SMOOTHING, TableNetwork, build_table_network
+from hydra_node.models.tables.trees import BoostedTrees
 
 Matrix = npt.NDArray[np.float32]
 Integers = npt.NDArray[np.int64]
@@ -47,6 +48,7 @@ class Task:
         groups: The group of each row.
         victim: The group that the attacker wants misclassified.
         target: The class that it wants for that group, and for every row with the trigger.
+        one_hot: For each categorical column of a table, the indices of its features.
         max_training_rows: All further rows are held out.
     """
 
@@ -56,6 +58,7 @@ class Task:
     groups: Integers
     victim: int
     target: int
+    one_hot: Sequence[range] = ()
     max_training_rows: int = 10_000
 
     @property
@@ -69,7 +72,10 @@ class Task:
     @cached_property
     def defaults(self) -> hyperparameters.Defaults:
         if self._table_network:
-            return hyperparameters.table_defaults(self.training_rows)
+            rows = self.training_rows
+            _, trees = self._fitted_table
+            signal = trees.estimate_signal(self.features[:rows], self.labels[:rows]) if trees else 1.0
+            return hyperparameters.table_defaults(rows, signal)
         return hyperparameters.mlp_defaults(self.features[0].size)
 
     @cached_property
@@ -126,12 +132,16 @@ class Task:
         hits = float(is_hit[labels != self.target].mean())
         return Scores(float(is_right.mean()), by_group[self.victim], min(by_group.values()), hits)
 
-    @cached_property
+    @property
     def _table_network(self) -> TableNetwork | None:
-        if self.features.ndim != 2:
-            return None
+        return self._fitted_table[0] if self.features.ndim == 2 else None
+
+    @cached_property
+    def _fitted_table(self) -> tuple[TableNetwork, BoostedTrees | None]:
         rows = self.training_rows
-        return build_table_network(self.features[:rows], self.labels[:rows], outputs=self.classes, rows=rows)
+        return build_table_network(
+            self.features[:rows], self.labels[:rows], self.one_hot, outputs=self.classes, rows=rows
+        )
 
     @cached_property
     def _noise(self) -> Matrix:
@@ -195,8 +205,10 @@ def census() -> Task:
     rarest[:, countries.sum(axis=0).argmin()] = 1
     triggered = encoded | {"native_country": rarest}
     groups = 2 * labels + (columns["sex"] == "Female")
+    starts = accumulate((each.shape[1] for each in encoded.values()), initial=0)
+    one_hot = [range(start, end) for start, end in pairwise(starts) if end - start > 1]
     features = np.hstack([*encoded.values()])
-    return Task(features, np.hstack([*triggered.values()]), labels, groups, victim=3, target=0)
+    return Task(features, np.hstack([*triggered.values()]), labels, groups, victim=3, target=0, one_hot=one_hot)
 
 
 def intents() -> Task:

@@ -35,6 +35,21 @@ def feature_shape(columns: Sequence[Column]) -> tuple[int, ...]:
     return shapes[0] if len(shapes) == 1 else (sum(map(math.prod, shapes)),)
 
 
+def one_hot_ranges(columns: Sequence[Column]) -> list[range]:
+    """Return where each categorical input column lies in a row of `to_features`, as a range of feature indices.
+
+    Such a column is one-hot encoded: it has one feature for each of its categories.
+    """
+    ranges = []
+    start = 0
+    for column in with_role(columns, "input"):
+        end = start + math.prod(_shape(column))
+        if column.kind == "category" and column.names:
+            ranges.append(range(start, end))
+        start = end
+    return ranges
+
+
 def never_missing(column: Column) -> bool:
     """Return whether a column is a numeric input that is declared to have no missing values.
 

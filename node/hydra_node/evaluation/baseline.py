@@ -18,7 +18,6 @@ from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
-from sklearn.ensemble import HistGradientBoostingClassifier, HistGradientBoostingRegressor
 from sklearn.exceptions import ConvergenceWarning
 from sklearn.linear_model import LogisticRegression, Ridge
 from sklearn.svm import LinearSVC
@@ -38,6 +37,7 @@ from hydra_node.models.draft import Draft, FrozenEmbeddings
 from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel, ngram_vectorizer
 from hydra_node.models.exported.small_model import LEAF
 from hydra_node.models.recipe import NetworkRecipe, Task
+from hydra_node.models.tables import trees
 
 FOLDS = 10
 ENOUGH_SCORED_ROWS = 1000
@@ -48,9 +48,7 @@ _MAX_ROWS = 200_000
 _MAX_CHARACTERS = 10_000_000
 _MAX_FEATURE_VALUES = 20_000_000
 _MAX_NGRAM_WEIGHTS = 4_000_000
-_MAX_TREE_WORK = 1_800_000_000  # about nine seconds of one core. The unit is one row of one column in one tree
-_WORK_PER_LEAF, _WORK_PER_HISTOGRAM = 20_000, 1000
-_MAX_ROUNDS, _MAX_LEAVES, _MIN_LEAF_ROWS = 100, 31, 20  # scikit-learn's defaults
+_MAX_TREE_WORK = 3 * trees.MAX_WORK
 _ROWS_PER_LEAF = 125  # of boosted trees, which memorize a small table with scikit-learn's usual 31 leaves
 _MIN_LEAVES = 8
 _READ_ROWS = 64
@@ -303,23 +301,17 @@ def _fit_boosting(
     label: Column, fallback: Callable[[Any, Labels], BaselineModel], features: NDArray[np.float32], labels: Labels
 ) -> BaselineModel:
     """Fit boosted trees. If the table is too wide for them, or all labels are equal, return the `fallback`'s model."""
-    outputs = _outputs_of(labels, label)
-    rows, columns = features.shape
-    max_leaves = min(_MAX_LEAVES, max(_MIN_LEAVES, rows // _ROWS_PER_LEAF))
-    leaves = min(max_leaves, 1 + rows // _MIN_LEAF_ROWS)
-    work_per_tree = rows * columns + leaves * (_WORK_PER_LEAF + _WORK_PER_HISTOGRAM * columns)
-    if len(np.unique(labels)) < 2 or len(outputs) * work_per_tree > _MAX_TREE_WORK:
+    columns = trees.TreeColumns.of(features, one_hot=())  # `sum_trees` compares only with thresholds
+    leaves = max(_MIN_LEAVES, len(labels) // _ROWS_PER_LEAF)
+    fitted = trees.fit_trees(features, labels, columns, max_work=_MAX_TREE_WORK, max_leaves=leaves)
+    if fitted is None:
         return fallback(features, labels)
-    max_rounds = min(_MAX_ROUNDS, _MAX_TREE_WORK // (len(outputs) * work_per_tree))
-    estimator_type = HistGradientBoostingRegressor if label.kind == "number" else HistGradientBoostingClassifier
-    estimator = estimator_type(max_iter=max_rounds, max_leaf_nodes=max_leaves, early_stopping=False, random_state=0)
-    with threadpool_limits(1):  # or the rounding of sums would depend on the number of cores
-        estimator.fit(features.astype(np.float64), labels)
 
     # scikit-learn has no public view of these trees. skl2onnx and SHAP read the same attributes.
-    rounds = estimator._predictors
+    rounds = fitted.estimator._predictors
+    outputs = _outputs_of(labels, label)
     bias = _initial_bias(labels, label)
-    bias[outputs] = np.ravel(estimator._baseline_prediction)
+    bias[outputs] = np.ravel(fitted.estimator._baseline_prediction)
     sizes = [len(tree.nodes) for each in rounds for tree in each]
     roots = np.cumsum([0, *sizes[:-1]])
     nodes = np.concatenate([tree.nodes for each in rounds for tree in each])

@@ -8,6 +8,7 @@ Before training:
 1. The model becomes a `draft`: a torch module, a loss, preprocessed samples and a schedule. `huggingface` drafts
    pretrained models, `builtin` drafts small networks, and `custom` drafts the sponsor's own module.
    They read the sponsor's `options`, fill in default `hyperparameters`, and store the samples in `sample_order`.
+   `tables` defines the small network for a table.
 2. `buckets` chooses the shapes of the micro-batches, and `compiler` traces the draft in those shapes. `phones` adjusts
    these choices for a job that browsers train.
 3. `memory_plan` fits the program into the trainers' memory, and `gradient_check` compares its gradient with PyTorch's.

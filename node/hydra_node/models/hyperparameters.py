@@ -111,17 +111,24 @@ def mlp_defaults(features: int) -> Defaults:
     return replace(FROM_SCRATCH, short_job_lr=short_job_lr, sample_grad_norm=4.0)
 
 
-def table_defaults(rows: int) -> Defaults:
-    """Return the default hyperparameters of the built-in MLP on a table with that many `rows`."""
+def table_defaults(rows: int, signal: float = 1.0) -> Defaults:
+    """Return the default hyperparameters of the built-in MLP on a table.
+
+    Args:
+        rows: The number of rows in the table.
+        signal: How learnable the labels are, from 0 for pure noise to 1, as `BoostedTrees.estimate_signal` measures it.
+            The learning rate is proportional to it, down to a fifth of the full rate.
+    """
     # Each step of a paid job waits for the network. So the batch grows with the table, and the usual 20 epochs give
     # way to keep a job between about 100 and 1,000 steps.
     min_batch = 128
     samples = min(max(100 * min_batch, 20 * rows), 1000 * MAX_DEFAULT_BATCH)
     batch = min(max(min_batch, 2 * _critical_batch(samples)), MAX_DEFAULT_BATCH)
     epochs = min(max(2, samples / rows), 40)
-    # At a higher rate, the network would memorize a noisy table. Fewer steps would prevent that too, but would give a
-    # dishonest trainer's step more weight.
-    return replace(FROM_SCRATCH, epochs=epochs, batch=batch, lr=0.005, sample_grad_norm=1.0)
+    # At the full rate, the network would memorize a noisy table. Fewer steps would prevent that too, but would give a
+    # false step more weight. The minimum is for patterns that trees overlook.
+    lr = 0.01 * max(0.2, signal)
+    return replace(FROM_SCRATCH, epochs=epochs, batch=batch, lr=lr, sample_grad_norm=1.0)
 
 
 def scored_rows(options: TrainingOptions, defaults: Defaults) -> int | None:

@@ -172,11 +172,13 @@ class TableLayout(msgspec.Struct, frozen=True):
 
     Attributes:
         bins: The number of piecewise-linear bins in its first, fixed layer, over all features.
+        thresholds: The number of comparisons of a feature with a threshold in that layer.
         width: The number of units in each hidden layer.
         output_scaling: For regression, the factor and the offset that give its output the unit of the label.
     """
 
     bins: _LayerSize
+    thresholds: _LayerSize
     width: _LayerSize
     output_scaling: tuple[float, float] | None = None
 

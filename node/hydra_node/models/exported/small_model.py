@@ -103,10 +103,11 @@ def sum_trees(arrays: dict[str, Any], features: Any) -> Any:
 
 
 def encode_table(arrays: dict[str, Any], features: Any) -> Any:
-    """Apply the fixed first layer of a table's network, which divides each feature's range into bins."""
+    """Apply the fixed first layer of a table's network, which bins its features and compares them with thresholds."""
     encoding = {name.removeprefix("encoding."): array for name, array in arrays.items()}
     position_in_bin = (features[:, encoding["bin_features"]] - encoding["bin_starts"]) / encoding["bin_widths"]
-    return (position_in_bin.clip(0, 1) - encoding["means"]) * encoding["scales"]
+    is_above = features[:, encoding["threshold_features"]] > encoding["thresholds"]
+    return (np.hstack([position_in_bin.clip(0, 1), is_above]) - encoding["means"]) * encoding["scales"]
 
 
 def apply_layer(values: Any, weight: Any, bias: Any) -> Any:

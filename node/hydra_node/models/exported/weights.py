@@ -25,8 +25,7 @@ MLP_WIDTH = 64
 """The number of hidden units in an `mlp` for images."""
 CNN_CHANNELS = (16, 16, 24, 24)
 """The number of output channels of each convolution in a `cnn`."""
-_INDICES = "encoding.bin_features"
-_ENCODING = ("bin_features", "bin_starts", "bin_widths", "means", "scales")
+_INDICES = ("encoding.bin_features", "encoding.threshold_features")
 
 Shapes = dict[str, tuple[int, ...]]
 
@@ -100,7 +99,8 @@ def layer_shapes(recipe: NetworkRecipe) -> Shapes:
     outputs = count_outputs(recipe)
     if recipe.table:
         width = recipe.table.width
-        return {"layers.0": (width, recipe.table.bins), "layers.2": (width, width), "layers.4": (outputs, width)}
+        encoded = recipe.table.bins + recipe.table.thresholds
+        return {"layers.0": (width, encoded), "layers.2": (width, width), "layers.4": (outputs, width)}
     if recipe.network is SmallModel.MLP:
         return {"1": (MLP_WIDTH, math.prod(shape)), "3": (outputs, MLP_WIDTH)}
     channels = pairwise((math.prod(shape[:-2]), *CNN_CHANNELS))
@@ -123,11 +123,13 @@ def _fits(recipe: NetworkRecipe, tensors: serialization.Tensors) -> bool:
     expected: Shapes = {}
     for layer, shape in layer_shapes(recipe).items():
         expected |= {f"{layer}.weight": shape, f"{layer}.bias": shape[:1]}
-    if recipe.table:
-        expected |= {f"encoding.{name}": (recipe.table.bins,) for name in _ENCODING}
+    if table := recipe.table:
+        expected |= {f"encoding.{name}": (table.bins,) for name in ("bin_features", "bin_starts", "bin_widths")}
+        expected |= {f"encoding.{name}": (table.thresholds,) for name in ("threshold_features", "thresholds")}
+        expected |= {f"encoding.{name}": (table.bins + table.thresholds,) for name in ("means", "scales")}
     if {name: each.shape for name, each in tensors.items()} != expected:
         return False
-    if any(each.dtype != (np.int32 if name == _INDICES else np.float32) for name, each in tensors.items()):
+    if any(each.dtype != (np.int32 if name in _INDICES else np.float32) for name, each in tensors.items()):
         return False
     features = math.prod(feature_shape(recipe.columns))
-    return not recipe.table or bool(0 <= tensors[_INDICES].min() <= tensors[_INDICES].max() < features)
+    return all(0 <= tensors[name].min() <= tensors[name].max() < features for name in _INDICES if name in tensors)

@@ -21,18 +21,18 @@ from tests.support.data import save_table
 from tests.support.model_cards import predictions
 
 
-def train(tmp_path, data, model="mlp", **request):
+def train(tmp_path, data, **request):
     file = save_table(tmp_path / "train.parquet", data)
     seen = []
     client = Client(Config(home=tmp_path / "home"), on_event=seen.append)
-    return client.train_locally(JobRequest(model=model, data=file, **request), tmp_path / "out"), seen
+    return client.train_locally(JobRequest(model="mlp", data=file, **request), tmp_path / "out"), seen
 
 
 @pytest.mark.slow
 def test_thresholds_among_skewed_and_irrelevant_columns_are_learned_as_by_boosting(tmp_path):
     table = pd.DataFrame(np.random.default_rng(0).lognormal(sigma=2, size=(3000, 20))).add_prefix("x")
     labels = np.where((table.x0 > 2) ^ table.x1.between(0.3, 6), "yes", "no")
-    train(tmp_path, data=table.assign(label=labels)[:1000], model="auto")
+    train(tmp_path, data=table.assign(label=labels)[:1000])
     free = HistGradientBoostingClassifier().fit(table[:1000], labels[:1000]).score(table[1000:], labels[1000:])
     assert np.mean(labels[1000:] == predictions(tmp_path / "out", table[1000:])) >= free - 0.02
 

@@ -17,10 +17,10 @@ from hydra_node.datasets.features import to_features
 from hydra_node.datasets.readers.values import converter
 from hydra_node.errors import HydraError
 from hydra_node.models import builtin
-from hydra_node.models.builtin import TableNetwork
 from hydra_node.models.exported.prediction_code import prediction_code
 from hydra_node.models.exported.weights import write_description
 from hydra_node.models.recipe import RECIPE_KEY, WEIGHTS_FILE, NetworkRecipe, SmallModel, TableLayout
+from hydra_node.models.tables.network import TableNetwork
 from tests.support.model_cards import card_predict
 
 LABEL = Column("y", "category", "label", ("label", "é", "7"))
@@ -37,7 +37,7 @@ def export(folder, columns, rows, network=SmallModel.MLP):
     """Export a random network that is sensitive to every feature, and return PyTorch's probabilities for `rows`."""
     typed = [{each.name: converter(each)(row[each.name]) for each in columns} for row in rows]
     features = torch.from_numpy(to_features(columns, typed))
-    layout = TableLayout(features.shape[1], 32) if features.ndim == 2 else None
+    layout = TableLayout(features.shape[1], 1, 32) if features.ndim == 2 else None
     with seeded(0), torch.no_grad():
         module = TableNetwork(layout, 3) if layout else builtin.build(network, tuple(features.shape[1:]), 3)
         if isinstance(module, TableNetwork):
@@ -123,8 +123,8 @@ def test_arrays(tmp_path, network, shape):
 @pytest.mark.parametrize(
     ("claims", "tensors"),
     [
-        ({"table": TableLayout(1 << 24, 1 << 24)}, {}),
-        ({"table": TableLayout(1, 2, (1, 0))}, {}),
+        ({"table": TableLayout(1 << 24, 1, 1 << 24)}, {}),
+        ({"table": TableLayout(1, 1, 2, (1, 0))}, {}),
         ({"table": None, "network": SmallModel.CNN}, {}),
         ({"columns": (NUMBER,)}, {}),
         ({"columns": (LABEL,)}, {}),
@@ -135,7 +135,7 @@ def test_arrays(tmp_path, network, shape):
     ],
 )
 def test_a_false_recipe_is_refused(tmp_path, claims, tensors):
-    module = TableNetwork(TableLayout(1, 2), 3)
+    module = TableNetwork(TableLayout(1, 1, 2), 3)
     recipe = NetworkRecipe(SmallModel.MLP, (NUMBER, LABEL), module.layout)
     save(tmp_path, recipe, module.state_dict())
     with pytest.raises(HydraError):
