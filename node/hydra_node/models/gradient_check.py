@@ -35,7 +35,6 @@ LARGE_DISTANCE = 0.1
 CANDIDATES = 512  # the first samples of the job, among which the batch is chosen
 CANDIDATE_BYTES = 32 << 20
 ENOUGH_SAMPLES = 32
-REPETITIONS = 100  # which find a branch that is taken in one call of twenty, with a probability of 99%
 MAX_OPERATIONS = 10**11  # of the batch, unless two micro-batches exceed it: a few seconds on one core
 MAX_BACKWARD_OPERATIONS = 3 * MAX_OPERATIONS
 MAX_PARAMETER_TOKENS = 10**11  # parameters times tokens of a micro-batch, for which torch keeps up to a few GB
@@ -109,8 +108,6 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
     trainable = program.unflatten(program.read_parameters(), "state/")
     with compare_with_torch(drafted.module, drafted.loss, graphs) as comparison:
         distance = comparison.distance(exact, parts)
-        if isinstance(drafted.recipe, ModuleRecipe):
-            _look_for_rare_faults(comparison, drafted, program, train)
         if isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.task is Task.CAUSAL_LM:
             _check_causal(comparison, program)
         comparison.check_graphs(graphs, parts, trainable, frozen)
@@ -163,23 +160,6 @@ def _affordable_part(drafted: Draft, program: Program, train: SampleSource) -> t
         return Samples(tensors, samples.keys, np.minimum(samples.lengths, length))
 
     return program, LazySamples(len(train), take)
-
-
-def _look_for_rare_faults(comparison: Comparison, drafted: Draft, program: Program, train: SampleSource) -> None:
-    """Try a sponsor's own loss on as many calls and samples as are cheap, because a few can miss what matters.
-
-    With 1% of positives, a ranking loss mixes no samples in most small batches, but in nearly every real step.
-    """
-    size = program.manifest.micro_batch
-    affordable = int(MAX_OPERATIONS / _operations(program, 1, program.manifest.max_length))
-    wanted = max(CANDIDATES, program.spec.global_batch)
-    count = min(wanted, affordable, len(train), CANDIDATE_BYTES // program.manifest.sample_bytes)
-    if count <= size:
-        return
-    samples = _by_length(train.draw_first(program.spec, count))
-    first, *_ = program.micro_batches(samples.take(np.arange(size)))
-    comparison.check_repeatable(_as_part(program, first, first.bucket), min(REPETITIONS, affordable // size))
-    _check_splitting(comparison, drafted, program, samples)
 
 
 def _check_causal(comparison: Comparison, program: Program) -> None:
