@@ -51,7 +51,6 @@ pytestmark = pytest.mark.slow
 SHAPE = (48, 48, 3)
 OFFER = Offer(reward=200 * HYDRA, validator_fee=20 * HYDRA, duration=2 * WINDOW, window=WINDOW)
 CONSENT = "I made these myself."
-WANTS = {"image": ["In color: grayscale=no +20%", "Dim light: brightness<90"], "text": ["mentions=king"]}
 ORIENTATION, GPS = 0x0112, 0x8825
 RECORD_UPLOADS = """
 const send = fetch;
@@ -96,7 +95,7 @@ async def sponsoring(world: World, references: dict[str, Path]) -> AsyncIterator
                 view = RowView(infer_columns(table, image_size=image_size))
                 found = to_items(table, view.columns)
             reference = str(await sponsor.add(pack(found)))
-            wants = parse_wants(WANTS[view.modality], view)
+            wants = parse_wants([f"In season: class={name} +20%" for name in view.class_names[:1]], view)
             terms = {"license": "CC0-1.0", "consent": CONSENT, "max_items": 100}
             terms |= {"wants": wants, "reference_counts": count_reference(view, wants, found)}
             policy = CampaignPolicy(
@@ -150,7 +149,7 @@ def submit_photos(page: Page, photos: dict[str, list[bytes]]) -> None:
         expect(page.locator("#add-status")).to_contain_text("is not a photo")
     page.reload()  # as after a phone has discarded the tab for its camera
     expect(page.locator("#items li")).to_have_count(20, timeout=TIMEOUT_MS)
-    expect(page.locator("#needed")).to_contain_text("In color")
+    expect(page.locator("#needed")).to_contain_text("In season")
     expect(page.locator("#needed")).not_to_contain_text("%")  # a stranger earns no bonus
     check_layout(page, "photos")
     page.evaluate(f"() => {{ {RECORD_UPLOADS} }}")

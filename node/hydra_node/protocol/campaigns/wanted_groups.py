@@ -1,8 +1,7 @@
 """The groups of data that a sponsor asks for with `--want`, such as `Black women: sex=Female,race=Black +50%`.
 
-A group consists of the items that meet all of its conditions. A condition names the class, a column, or a *measure*
-that is computed from the item: `brightness` or `grayscale` for a photo, and `words` or `mentions` for a text.
-Contributors declare nothing besides the item, and every measure is exact, so all validators find the same members.
+A group consists of the items that meet all of its conditions on their class or cells. Contributors declare nothing
+besides the item, so all validators find the same members.
 """
 
 from __future__ import annotations
@@ -15,12 +14,11 @@ from enum import Enum
 from functools import lru_cache
 from itertools import chain
 from typing import Annotated, Any, Literal
-from unicodedata import ucd_3_2_0
 
 import numpy as np
 from msgspec import Meta, ValidationError
 
-from hydra_node.datasets import items, unicode
+from hydra_node.datasets import items
 from hydra_node.datasets.cells import accepts_new_categories
 from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.readers import values
@@ -31,7 +29,6 @@ from hydra_node.system.schema import Document
 MAX_WANTS, MAX_CONDITIONS = 32, 8
 MAX_GROUPS = items.MAX_CLASSES + MAX_WANTS
 DEFAULT_EXTRA_PERCENT, MAX_EXTRA_PERCENT = 50, 400
-_GRAY_SPREAD = 2  # the mean difference between channels that compression may leave in a gray photo
 _WANT = re.compile(r"(?:(?P<title>[^=<>]*):\s)?(?P<conditions>.*?)(?:\s\+(?P<extra>\d{1,9})%)?", re.DOTALL)
 _CONDITION = re.compile(r"(.+?)(!=|<=|>=|=|<|>)(.*)")
 _STRAY_SYNTAX = re.compile(r"^=|\sand\s.*[=<>]|[\s+][0-9]+%$")
@@ -46,7 +43,7 @@ _COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
 
 
 class Condition(Document, frozen=True, kw_only=True):
-    """One condition of a wanted group, which compares a property of an item with a value: `age>65` or `words<30`."""
+    """One condition of a wanted group: a comparison of a column or of the class with a value, such as `age>65`."""
 
     subject: Annotated[str, Meta(max_length=200)]
     comparison: Literal["=", "!=", "<", "<=", ">", ">="]
@@ -76,20 +73,11 @@ class WantedGroup(Document, frozen=True, kw_only=True):
 
 
 class _Subject(Enum):
-    """What a condition is about: the class, a kind of column, or a measure, which conditions name by its value here."""
+    """What a condition is about: an item's class, or a column of the kind that the value names."""
 
     CLASS = "class"
     CATEGORY = "category"
     NUMBER = "number"
-    BRIGHTNESS = "brightness"
-    GRAYSCALE = "grayscale"
-    WORDS = "words"
-    MENTIONS = "mentions"
-
-
-_PHOTO_MEASURES = (_Subject.BRIGHTNESS, _Subject.GRAYSCALE)
-_TEXT_MEASURES = (_Subject.WORDS, _Subject.MENTIONS)
-_NUMERIC = (_Subject.NUMBER, _Subject.BRIGHTNESS, _Subject.WORDS)
 
 
 def parse_wants(options: Sequence[str], view: RowView) -> tuple[WantedGroup, ...]:
@@ -100,14 +88,16 @@ def parse_wants(options: Sequence[str], view: RowView) -> tuple[WantedGroup, ...
         view: The campaign's columns.
 
     Returns:
-        The groups. One without a percentage pays `DEFAULT_EXTRA_PERCENT`, or nothing extra if it `is_editable`.
+        The groups. One without a percentage pays `DEFAULT_EXTRA_PERCENT`.
 
     Raises:
         HydraError: An option is malformed or does not apply to the items.
     """
     if len(options) > MAX_WANTS:
         raise HydraError(f"{len(options)} groups are wanted", expected=f"at most {MAX_WANTS}")
-    return tuple(_parse(option, view) for option in options)
+    wants = tuple(_parse(option) for option in options)
+    check_wants(wants, view)
+    return wants
 
 
 def wanted_classes(options: Sequence[str], columns: Sequence[Column]) -> list[str]:
@@ -138,11 +128,11 @@ def wanted_conditions(options: Sequence[str]) -> list[Condition]:
     Raises:
         HydraError: One of the `options` is malformed.
     """
-    return [condition for option in options for condition in _read(option)[0].conditions]
+    return [condition for option in options for condition in _parse(option).conditions]
 
 
 def check_wants(wants: Sequence[WantedGroup], view: RowView) -> None:
-    """Check that each condition of the wanted groups names a property of the campaign's items, and a suitable value.
+    """Check that each condition of the wanted groups names a column of the campaign, and a value that suits it.
 
     Raises:
         HydraError: A condition cannot be tested on the campaign's items.
@@ -156,7 +146,7 @@ def check_wants(wants: Sequence[WantedGroup], view: RowView) -> None:
         invalid = f"invalid condition {str(condition)!r}"
         if subject is None:
             raise HydraError(invalid, expected=f"one about {abbreviate(list(subjects), 30)}")
-        if subject in _NUMERIC:
+        if subject is _Subject.NUMBER:
             _number(condition.value)
         elif condition.comparison not in ("=", "!="):
             raise HydraError(invalid, expected="= or !=, since it is not about a number")
@@ -167,20 +157,6 @@ def check_wants(wants: Sequence[WantedGroup], view: RowView) -> None:
                 raise HydraError(invalid, expected="a single =, commas between conditions, and + before a rate")
         elif subject is _Subject.CLASS and condition.value not in known_classes:
             raise HydraError(invalid, expected=f"one of the classes {abbreviate(class_names)}")
-        elif subject is _Subject.GRAYSCALE and condition.value not in ("yes", "no"):
-            raise HydraError(invalid, expected="yes or no")
-        elif subject is _Subject.MENTIONS and _searchable(condition.value).isspace():
-            raise HydraError(invalid, expected="a word or phrase")
-
-
-def is_editable(want: WantedGroup, view: RowView) -> bool:
-    """Return whether a contributor could make an ordinary item fit a wanted group by editing it.
-
-    That is so if any condition is about a photo's pixels or a text's words, since a photo can be darkened and a text
-    can be padded or cut short. Such a group pays no bonus unless the sponsor states one.
-    """
-    subjects = _subjects(view)
-    return any(subjects[condition.subject] in _PHOTO_MEASURES + _TEXT_MEASURES for condition in want.conditions)
 
 
 def class_bonuses(wants: Sequence[WantedGroup], view: RowView) -> dict[str, int]:
@@ -210,7 +186,7 @@ def find_groups(view: RowView, wants: Sequence[WantedGroup], found: Sequence[ite
     class_subjects = [name for name, subject in subjects.items() if subject is _Subject.CLASS]
     for item in found:
         label = view.label(item)
-        facts = _measure(view, item) if wants else {}
+        facts = dict(view.cells(item)) if wants else {}
         for name in class_subjects:
             facts[name] = class_names[label]
         groups = [label]
@@ -220,17 +196,8 @@ def find_groups(view: RowView, wants: Sequence[WantedGroup], found: Sequence[ite
         yield groups
 
 
-def _parse(option: str, view: RowView) -> WantedGroup:
-    """Parse and check one value of `--want`, and give the group the default bonus where that applies."""
-    want, has_rate = _read(option)
-    check_wants([want], view)
-    if has_rate or is_editable(want, view):
-        return want
-    return want.replace(extra_percent=DEFAULT_EXTRA_PERCENT)
-
-
-def _read(option: str) -> tuple[WantedGroup, bool]:
-    """Parse one value of `--want` without checking it. Return the group, and whether the value states a bonus."""
+def _parse(option: str) -> WantedGroup:
+    """Parse one value of `--want`, without checking it against any columns."""
     invalid = f"invalid --want {option[:200]!r}"
     example = 'a group such as "Older women: sex=Female,age>65 +50%"'
     parts = _WANT.fullmatch(option.strip())
@@ -243,49 +210,27 @@ def _read(option: str) -> tuple[WantedGroup, bool]:
             raise HydraError(invalid, expected=example)
         value, _ = values.parse(match[3])  # spelled as the readers spell a category
         conditions.append({"subject": match[1].strip(), "comparison": match[2], "value": value})
-    fields = {"title": parts["title"] or "", "conditions": conditions, "extra_percent": parts["extra"] or 0}
+    extra_percent = parts["extra"] or DEFAULT_EXTRA_PERCENT
+    fields = {"title": parts["title"] or "", "conditions": conditions, "extra_percent": extra_percent}
     try:
-        want = WantedGroup.from_dict(fields)
+        return WantedGroup.from_dict(fields)
     except ValidationError as error:
         raise HydraError(f"{invalid}: {error}", expected=example) from error
-    return want, bool(parts["extra"])
 
 
 def _subjects(view: RowView) -> dict[str, _Subject]:
-    """Return what conditions may name. A column hides a measure of the same name."""
+    """Return what conditions may name. A column that is called "class" hides the alias of the label."""
     subjects = {}
-    if view.modality == "text":
-        subjects = {subject.value: subject for subject in _TEXT_MEASURES}
-    elif view.is_picture:
-        subjects = {subject.value: subject for subject in _PHOTO_MEASURES}
     if view.class_column:
-        subjects |= {"class": _Subject.CLASS, view.class_column.name: _Subject.CLASS}
+        subjects = {"class": _Subject.CLASS, view.class_column.name: _Subject.CLASS}
     cells = [column for column in view.columns if column.kind == "number" or accepts_new_categories(column)]
     return subjects | {column.name: _Subject(column.kind) for column in cells}
-
-
-def _measure(view: RowView, item: items.Item) -> dict[str, Any]:
-    """Return an item's measures, numbers and categories by name."""
-    values = view.cells(item)
-    facts: dict[str, Any] = {}
-    if view.modality == "text":
-        text = view.text(item)
-        facts = {"words": len(unicode.words(text)), "mentions": _searchable(text)}
-    elif view.is_picture:
-        image = view.pixels(item)
-        pixels = image.astype(np.int64).reshape(image.shape[0] * image.shape[1], -1)
-        is_gray = np.ptp(pixels, axis=1).sum() <= _GRAY_SPREAD * len(pixels)
-        facts = {"brightness": int(pixels.sum()) // pixels.size, "grayscale": "yes" if is_gray else "no"}
-    return facts | {each.name: values[each.name] for each in view.columns if each.kind in ("number", "category")}
 
 
 def _holds(condition: Condition, subject: _Subject, fact: Any) -> bool:
     if fact is None:
         return False  # even for !=, or blanking a cell would earn extra pay
-    if subject is _Subject.MENTIONS:
-        is_mentioned = _searchable_phrase(condition.value) in fact
-        return is_mentioned if condition.comparison == "=" else not is_mentioned
-    value = _number(condition.value) if subject in _NUMERIC else condition.value
+    value = _number(condition.value) if subject is _Subject.NUMBER else condition.value
     return _COMPARISONS[condition.comparison](fact, value)
 
 
@@ -296,14 +241,3 @@ def _number(text: str) -> float:
     if number is None or "," in text or abs(number) > float(np.finfo(np.float32).max):
         raise HydraError(f"a condition compares a number with {text!r}", expected="a number such as 65 or 0.5")
     return number
-
-
-def _searchable(text: str) -> str:
-    """Return a text's words without case or punctuation, with a space before and after each."""
-    # Unicode 3.2 is the one version that all Python releases share.
-    separators = {ord(each): " " for each in set(text) if ucd_3_2_0.category(each)[0] not in "LMN"}
-    words = unicode.words(unicode.normalize("NFC", text.translate(separators)).casefold())
-    return f" {' '.join(words)} "
-
-
-_searchable_phrase = lru_cache(MAX_WANTS * MAX_CONDITIONS)(_searchable)

@@ -14,8 +14,6 @@ from hydra_node.roles.sponsor.campaigns.reference import note_wants
 from tests.support.ipfs.datasets import picture, write_files
 
 TABLE = {"a.csv": 'age,sex,home,label\n70,F,Peru,>50K\n65,F,"Korea, South",<=50K\n0.1,M,Peru,<=50K\n,,,>50K\n'}
-TEXTS = {"a.csv": "text\nRain in CÔTE D'IVOIRE!\nThe train is late again\nRain\n"}
-UNSPACED = {"a.csv": "text\n送货很快。\n好\nฝนตกหนัก\n"}
 PHOTOS = {name: picture(name[2:-4], (32, 32)) for name in ("a/black.png", "a/navy.png", "b/white.png")}
 
 
@@ -36,15 +34,6 @@ def read(folder, files):
         (TABLE, "home=Ecuador", [], 50),
         (TABLE, "label=>50K", [0, 3], 50),
         (TABLE, "class=<=50K,sex=M", [2], 50),
-        (TEXTS, "mentions=rain", [0, 2], 0),
-        (TEXTS, "mentions=Côte d'Ivoire +30%", [0], 30),
-        (TEXTS, "mentions!=rain", [1], 0),
-        (TEXTS, "words<5", [0, 2], 0),
-        (UNSPACED, "words=4", [0], 0),
-        (UNSPACED, "mentions=很快", [0], 0),
-        (UNSPACED, "mentions=ฝน", [2], 0),
-        (PHOTOS, "brightness<60", [0, 1], 0),
-        (PHOTOS, "grayscale=yes,class=a", [0], 0),
         (PHOTOS, "class=b", [2], 50),
     ],
 )
@@ -70,21 +59,11 @@ def test_members_and_pay(tmp_path, files, option, members, extra):
         (TABLE, "age>1e99", "a number such as"),
         (TABLE, "class=rich", "one of the classes"),
         (TABLE, "sex=F +401%", "400"),
-        (TEXTS, "brightness<60", "one about words, mentions"),
-        (TEXTS, "mentions=?", "a word"),
-        (PHOTOS, "grayscale=1", "yes or no"),
     ],
 )
 def test_mistakes_are_explained(tmp_path, files, option, reason):
     with pytest.raises(HydraError, match=reason):
         parse_wants([option], read(tmp_path, files)[0])
-
-
-@pytest.mark.parametrize(("option", "note"), [("brightness<60", "not paid extra"), ("brightness<60 +9%", "WARNING")])
-def test_sponsors_learn_that_photos_can_be_darkened(tmp_path, capsys, option, note):
-    view, found = read(tmp_path, PHOTOS)
-    note_wants(print, view, parse_wants([option], view), found)
-    assert note in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(("option", "is_doubted"), [("label=retired", False), ("home=Preu", True)])
@@ -97,6 +76,6 @@ def test_a_declared_class_is_no_spelling_mistake(tmp_path, capsys, option, is_do
 
 def test_the_row_of_a_wanted_class_shows_its_bonus(tmp_path):
     view, _ = read(tmp_path, PHOTOS)
-    wants = parse_wants(["class=a +30%", "class=a +10%", "class=b,brightness<9 +20%"], view)
+    wants = parse_wants(["class=a +30%", "class=a +10%", "class=b,class!=a +20%"], view)
     rows = describe_groups(view, wants, [(0, 2, None, None), (1, 1, None, None)])
     assert {row.group: row.extra_percent for row in rows} == {"a": 30, "b": 0}

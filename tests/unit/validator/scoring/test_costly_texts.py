@@ -10,15 +10,9 @@ from hydra_node.datasets import items, unicode
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import personal_data
 from hydra_node.protocol.campaigns.row_view import RowView
-from hydra_node.protocol.campaigns.wanted_groups import find_groups, parse_wants
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.score import NO_MODELS
 from tests.support.items import make_item, text_view
-
-
-def read_groups(text: str) -> object:
-    view = text_view(len(text.encode()))
-    return list(find_groups(view, parse_wants(["mentions=a"], view), [make_item(view, text)]))
 
 
 def read_category(text: str) -> object:
@@ -27,7 +21,7 @@ def read_category(text: str) -> object:
     )
 
 
-@pytest.mark.parametrize("read", [unicode.fold, personal_data.find, read_groups, read_category])
+@pytest.mark.parametrize("read", [unicode.fold, personal_data.find, read_category])
 def test_a_run_of_accents_stalls_nobody(read: Callable[[str], object]) -> None:
     read("@a\u0301")  # pays for what a process loads only once
     started = time.thread_time()

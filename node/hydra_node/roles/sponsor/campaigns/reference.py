@@ -24,7 +24,7 @@ from hydra_node.protocol.campaigns.unchecked_cases import (
     transcript_classes,
     transcript_of,
 )
-from hydra_node.protocol.campaigns.wanted_groups import WantedGroup, is_editable
+from hydra_node.protocol.campaigns.wanted_groups import WantedGroup
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
@@ -183,21 +183,11 @@ def check_size(note: Note, view: RowView, reference: Sequence[Item], *, has_prom
 
 
 def note_wants(note: Note, view: RowView, wants: Sequence[WantedGroup], reference: Sequence[Item]) -> None:
-    """Tell the sponsor how each group that it asks for with `--want` was understood, and what bonus the group earns.
-
-    The note also says if contributors could edit ordinary items so that they fit the group.
-    """
+    """Tell the sponsor how each group that it asks for with `--want` was understood, and what bonus the group earns."""
     counts = count_reference(view, wants, reference)[view.classes :]
-    abuse = "contributors can meet this by degrading or editing ordinary items"
     for want, count in zip(wants, counts, strict=True):
         note(f"wanted: {want}: +{want.extra_percent}% pay if invited, {count:,} in the reference set")
         # A class without examples was declared, and its spelling checked, when the reference was read.
         names = {each.value for each in want.conditions if each.comparison == "="}
         if not count and names.difference(view.class_names):
             note("  no item of the reference set matches, so check the spelling: names must match exactly")
-        if not is_editable(want, view):
-            continue
-        if want.extra_percent:
-            note(f"  WARNING: {abuse}, and you would pay them extra")
-        else:
-            note(f"  counted, but not paid extra: {abuse}; to pay anyway, append a rate such as +20%")

@@ -26,8 +26,8 @@ class CampaignRequest(Options):
     """Sentences to read, questions to answer or items to label: a table with those columns of the reference that you
     supply, a folder of photos, or a .txt file with one on each line. They become public."""
     wants: Annotated[Sequence[str], Flag("--want", common=True)] = ()
-    """Groups to ask for, such as "Older women: sex=Female,age>65 +50%". Conditions name a column, class, brightness,
-    grayscale, words or mentions. The title is optional, as is the bonus, which invited contributors earn within
+    """Groups to ask for, such as "Older women: sex=Female,age>65 +50%". Conditions name a column or the class.
+    The title is optional, as is the bonus, which invited contributors earn within
     the amount of their invitation. Naming a class also declares it, if the reference has no example."""
     languages: Annotated[Sequence[str], Flag("--language")] = ()
     """ISO 639 codes of languages to accept besides those of the reference, such as "sw". For speech, any code of
