@@ -111,11 +111,6 @@ class SavedTask:
         """The file that identifies the process that works on the task."""
         return self.folder / "worker.json"
 
-    @property
-    def has_worker(self) -> bool:
-        """Whether a worker process for the task is alive."""
-        return supervisor.find(self.worker_file, object) is not None
-
 
 @dataclass
 class TaskRunner:
@@ -205,8 +200,9 @@ class TaskRunner:
         """
         self._workers = {task: each for task, each in self._workers.items() if each.process.poll() is None}
         for task, _, _ in self.tasks().values():
+            has_worker = supervisor.find(task.worker_file, object) is not None
             # The status is read after the worker is known to be gone, since the worker may just have finished.
-            status = None if task.has_worker else task.status()
+            status = None if has_worker else task.status()
             if status is None or status.state is not TaskState.RUNNING:
                 continue
             if self._attempts[task] < MAX_ATTEMPTS:

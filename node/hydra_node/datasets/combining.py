@@ -36,11 +36,6 @@ class _Part:
     columns: Sequence[Column]
     kept: Sequence[Column]
 
-    @property
-    def knows_speakers(self) -> bool:
-        """Whether the source is a campaign's recordings, whose contributors are the speakers."""
-        return isinstance(self.data, sharded.CampaignDataset) and self.data.has_recordings
-
     def rows(self, combined: Sequence[Column], speaker_column: str = "") -> Iterator[Row]:
         """Yield this source's rows, with the column names and class indices of the `combined` dataset.
 
@@ -98,7 +93,8 @@ def combine(
             report(f"{part.name}: its rows have no value for {abbreviate(absent)}")
     # Without their speakers, the recordings of two campaigns could no longer be tested on new voices.
     speaker_column = ""
-    if any(part.knows_speakers for part in parts):
+    campaigns = [part.data for part in parts if isinstance(part.data, sharded.CampaignDataset)]
+    if any(campaign.has_recordings for campaign in campaigns):
         speaker_column = next(iter(audio.speaker_columns(gaps)), "speaker_id")
         gaps[speaker_column] = None
 

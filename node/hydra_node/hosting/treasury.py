@@ -76,7 +76,7 @@ def wallet_of(folder: HostFolder) -> Wallet:
 class Treasury:
     """The account that deploys a running hosted network's contracts, and gives its members their tokens and gas.
 
-    Its methods block. With `repairs_outbox`, a damaged transaction outbox is replaced; see `chain.tx.repair`.
+    Its methods block. With `repairs_outbox`, a damaged transaction outbox is replaced; see `Outbox`.
     """
 
     def __init__(self, folder: HostFolder, *, repairs_outbox: bool = False) -> None:

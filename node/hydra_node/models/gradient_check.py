@@ -21,7 +21,6 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact import tracing
 from hydra_node.compute.exact.graph import Array
-from hydra_node.compute.exact.weights import Frozen
 from hydra_node.compute.fidelity.comparison import Comparison, Results, WeightedBatch, compare_with_torch
 from hydra_node.compute.fidelity.layer_checks import check_frozen_statistics
 from hydra_node.errors import UnsupportedModelError
@@ -103,7 +102,8 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
     parts = [_as_part(program, batch, batch.bucket) for batch in micro_batches]
 
     exact, learns = _exact_gradient(program, samples, train)
-    frozen = _with_own_weights(program, drafted)
+    _, module_weights = tracing.state_arrays(drafted.module)
+    frozen = program.read_frozen() | module_weights  # the module's own weights replace the stored ones
     release_freed_memory()
     trainable = program.unflatten(program.read_parameters(), "state/")
     with compare_with_torch(drafted.module, drafted.loss, graphs) as comparison:
@@ -178,13 +178,6 @@ def _check_causal(comparison: Comparison, program: Program) -> None:
         )
 
 
-def _by_length(samples: Samples) -> Samples:
-    """Return samples in the order in which trainers cut them into micro-batches."""
-    if samples.lengths is None:
-        return samples
-    return samples.take(np.argsort(samples.lengths, kind="stable"))
-
-
 def _choose_samples(program: Program, train: SampleSource) -> Samples:
     """Return samples in order of length that fill at least two micro-batches, the last one only partly.
 
@@ -192,7 +185,9 @@ def _choose_samples(program: Program, train: SampleSource) -> Samples:
     """
     size = program.manifest.micro_batch
     affordable = min(CANDIDATES, len(train), CANDIDATE_BYTES // program.manifest.sample_bytes)
-    candidates = _by_length(train.draw_first(program.spec, size * max(2, affordable // size)))
+    candidates = train.draw_first(program.spec, size * max(2, affordable // size))
+    if candidates.lengths is not None:  # trainers sort samples by length before they cut them into micro-batches
+        candidates = candidates.take(np.argsort(candidates.lengths, kind="stable"))
     micro_batches = list(split_into_micro_batches(program.manifest.buckets, candidates.lengths_or_zeros()))
     buckets = [bucket.length for bucket, _ in micro_batches]
     rows = [np.arange(part.start, part.stop) for _, part in micro_batches]
@@ -214,12 +209,6 @@ def _choose_samples(program: Program, train: SampleSource) -> Samples:
 def _operations(program: Program, samples: int, bucket: int) -> float:
     rows = next(each.rows for each in program.manifest.buckets if each.length == bucket)
     return program.graphs[bucket].gradient.operations * samples / rows
-
-
-def _with_own_weights(program: Program, drafted: Draft) -> dict[str, Frozen]:
-    """Return the frozen inputs of a program's graphs, with the module's weights in place of the stored ones."""
-    _, weights = tracing.state_arrays(drafted.module)
-    return program.read_frozen() | weights
 
 
 def _exact_gradient(program: Program, samples: Samples, train: SampleSource) -> tuple[Results, bool]:

@@ -68,7 +68,7 @@ def test_only_an_unattended_role_replaces_a_damaged_outbox(
         with pytest.raises(DamagedOutboxError):
             Sender(rpc, wallet, tmp_path).recently_interrupted()
 
-        monkeypatch.setattr("hydra_node.chain.tx.repair.POLL_SECONDS", 0)
+        monkeypatch.setattr("hydra_node.chain.tx.outbox.PENDING_POLL_SECONDS", 0)
         monkeypatch.setattr(rpc.outages, "report", lambda _waiting: rpc.request("evm_mine"))
         repaired = Sender(rpc, wallet, tmp_path, repairs_outbox=True)
         assert balance(anvil_network, receiver) == 1, "it did not wait until the chain showed the pending call"

@@ -212,11 +212,6 @@ class _Downloading:
     requested_bytes: int = 0
     pending: dict[int, msg.ChunkRequest] = field(default_factory=dict)  # by offset
 
-    @property
-    def pending_seconds(self) -> float:
-        """How long the requested chunks take on a slow link. Asking again any sooner would congest it with copies."""
-        return sum(request.stop - request.start for request in self.pending.values()) / HOME_LINK_SPEED
-
     def next_requests(self) -> list[msg.ChunkRequest]:
         """Return the requests that bring the chunks in flight up to their limit.
 
@@ -414,9 +409,12 @@ class StateTransfer:
         is_waiting = self._lacks_state or not isinstance(phase, _Idle)
         if is_waiting and not self._timer.is_running(now):
             self.request(dict.fromkeys((*self._peers, *members)) if self._lacks_state else self._peers, now)
-        elif isinstance(phase, _Downloading) and now >= phase.active_at + max(patience, phase.pending_seconds):
-            phase.active_at = now
-            self._send(phase.donor, *phase.pending.values())
+        elif isinstance(phase, _Downloading):
+            # The requested chunks take this long on a slow link. Asking again any sooner would congest it with copies.
+            pending_seconds = sum(request.stop - request.start for request in phase.pending.values()) / HOME_LINK_SPEED
+            if now >= phase.active_at + max(patience, pending_seconds):
+                phase.active_at = now
+                self._send(phase.donor, *phase.pending.values())
 
     def on_offer(self, sender: str, offer: msg.StateOffer, local_log: Log, now: float) -> None:
         """Start to download an offered snapshot if it was requested and is usable.

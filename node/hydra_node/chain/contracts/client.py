@@ -266,7 +266,7 @@ def connect(
             from the same account must share it.
         max_fee: The most wei that one transaction may cost.
         patience: Seconds for which an outage is retried once the endpoint has worked. The default suits a command.
-        repairs_outbox: Whether to replace a damaged outbox; see `tx.repair`.
+        repairs_outbox: Whether to replace a damaged outbox; see `Outbox.replace_if_damaged`.
         only_to_withdraw: Whether to accept an older release's contracts, of which only `chain.frozen_abi` can be used.
 
     Returns:

@@ -131,9 +131,10 @@ def trusted_parties(client: ChainClient) -> list[str]:
         parties.append("the deployer, who has replaced drand's key or schedule and so can choose committees")
     else:
         parties.append("drand's League of Entropy, whose signatures draw committees")
+    shortest_appeal = int(values["appeal_seconds"]) + int(values["appeal_windows"]) * int(values["min_window"])
     parties.append(
         f"the {nearest.profile} profile: stake counts after {values['maturity_seconds']:,} s, "
-        f"and a false result can be final after {_shortest_appeal(values):,} s"
+        f"and a false result can be final after {shortest_appeal:,} s"
     )
     for name in sorted(nearest.overrides.keys() - _ACCOUNTS - _DRAND_NETWORK):
         parties.append(f"the deployer's choice of {values[name]} for {name}, which is usually {usual[name]}")
@@ -170,10 +171,6 @@ def _validator_deposits(history: EventStore) -> Counter[str]:
     for slashed in history.find(events.Slashed, role=Role.VALIDATOR):
         deposits[slashed.operator] -= slashed.amount
     return deposits
-
-
-def _shortest_appeal(values: plan.Values) -> int:
-    return int(values["appeal_seconds"]) + int(values["appeal_windows"]) * int(values["min_window"])
 
 
 def _origin_of(deployment: Deployment) -> Origin:

@@ -328,11 +328,6 @@ class _Request:
         return self.method != SEND
 
     @property
-    def runs_code(self) -> bool:
-        """Whether the node executes a contract for it. Ganache takes seconds, and a duplicate would double that."""
-        return self.method in ("eth_call", "eth_estimateGas")
-
-    @property
     def may_be_refused(self) -> bool:
         """Whether a healthy endpoint may refuse it, so that the caller must be ready for any error."""
         is_optional = self.method not in RESULTS or self.method == "eth_maxPriorityFeePerGas"
@@ -370,7 +365,9 @@ class FailoverProvider(JSONBaseProvider):
             RpcUnavailableError: No endpoint answered in time.
         """
         request = _Request(method, params, INITIAL_TIMEOUT)
-        if request.runs_code or not request.is_repeatable:
+        # Ganache takes seconds to execute a contract, and a duplicate request would double that.
+        runs_code = method in ("eth_call", "eth_estimateGas")
+        if runs_code or not request.is_repeatable:
             request.timeout *= _TIMEOUT_FACTOR
         return {"jsonrpc": "2.0", "id": 0, "result": self.outages.retry(partial(self._try_endpoints, request))}
 

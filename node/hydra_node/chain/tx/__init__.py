@@ -2,5 +2,5 @@
 
 Start at `Sender.submit` in `sender`. It records each signed transaction in the `outbox` before it broadcasts it, and
 `tracker` reads the outcome from blocks. `fees` prices the gas, and `transactions` has the types of a call, its receipt
-and its errors. `repair` replaces a damaged outbox. This package may import `rpc`, `abi`, `events` and `wallet`.
+and its errors. This package may import `rpc`, `abi`, `events` and `wallet`.
 """

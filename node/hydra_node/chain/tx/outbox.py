@@ -14,18 +14,21 @@ belongs to the caller that waits for it, its *owner*. If that caller stops befor
 import logging
 import sqlite3
 import threading
+import time
 import uuid
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
 import msgspec
+from eth_utils.address import to_checksum_address
 from filelock import FileLock, Timeout
 
 from hydra_node.chain.database import is_corruption, open_database
+from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.fees import Fees
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.errors import HydraError
@@ -46,6 +49,7 @@ def warn_on_failure(warning: str) -> Iterator[None]:
         log.warning("%s: %s", warning, error)
 
 
+PENDING_POLL_SECONDS = 5.0
 SCHEMA_VERSION = 3
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS entries (
@@ -160,6 +164,38 @@ class Outbox:
             path.chmod(0o600)  # before SQLite copies the mode to its write-ahead log
             self._db = open_database(path, _SCHEMA)
         self._db.row_factory = sqlite3.Row
+
+    @classmethod
+    def replace_if_damaged(cls, rpc: Rpc, address: str, path: Path) -> None:
+        """Move the outbox file at `path` aside if it is damaged, so that an empty outbox can take its place.
+
+        If it is damaged, this first blocks until the account `address` has no pending transaction. The file is kept
+        with the suffix `.damaged`, and a warning is logged.
+
+        That is safe for a trainer, a validator and the daemon, which decide every contract call from the chain's state.
+        Once none of their transactions is pending, that state shows all that they have sent, so they repeat nothing. It
+        is not safe for a transfer, because only the outbox tells a repeated transfer from a new one. Commands and
+        gateways therefore refuse a damaged outbox instead.
+        """
+        try:
+            with closing(cls(path)) as outbox:
+                outbox.check()
+        except DamagedOutboxError as error:
+            problem = error.what
+        else:
+            return
+
+        account = to_checksum_address(address)
+        count = rpc.w3.eth.get_transaction_count
+        while count(account, "pending") > count(account, "latest"):
+            rpc.outages.report(f"{problem}; waiting for the pending transactions of {account}")
+            time.sleep(PENDING_POLL_SECONDS)
+        aside = path.with_suffix(".damaged")
+        for suffix in ("-wal", "-shm"):  # first, or a crash would leave them to a new file
+            filesystem.remove(path.with_name(path.name + suffix))
+        filesystem.replace(path, aside)
+        advice = "Before you repeat an interrupted payment, check the balance"
+        log.warning("%s, and was moved to %s. %s", problem, aside, advice)
 
     def close(self) -> None:
         with self._lock:

@@ -42,7 +42,6 @@ from hydra_node.chain.tx.fees import (
     market_fees,
 )
 from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Outbox, OutboxEntry, TxAttempt, TxState, warn_on_failure
-from hydra_node.chain.tx.repair import replace_if_damaged
 from hydra_node.chain.tx.tracker import MAX_TRANSACTION_GAS, Tracker, simulate
 from hydra_node.chain.tx.transactions import (
     TIMEOUT,
@@ -189,7 +188,7 @@ class Sender:
         bump_blocks: The number of blocks that must also pass before it is replaced.
         max_fee: The most wei that one transaction may cost; see `fee_cap`.
         finality: The number of further blocks after which a transaction is final. The default depends on the chain.
-        repairs_outbox: Whether to replace a damaged outbox with an empty one. `repair` explains when that is safe.
+        repairs_outbox: Whether to replace a damaged outbox with an empty one; see `Outbox.replace_if_damaged`.
 
     Attributes:
         before_use: Called before a caller's first look at the outbox, so that what a host has lost is sent first.
@@ -220,7 +219,7 @@ class Sender:
         self._chain = chain_name(rpc)
         path = outbox_path(self._chain, wallet.address, state_dir)
         if repairs_outbox:
-            replace_if_damaged(rpc, wallet.address, path)
+            Outbox.replace_if_damaged(rpc, wallet.address, path)
         self.outbox = Outbox(path)
         self.tracker = Tracker(rpc, wallet.address, self.outbox, finality=finality)
         self._locked = partial(lock_account, path.with_suffix(".lock"), self.address, LOCK_SECONDS, rpc.outages)

@@ -6,7 +6,7 @@ Unlike the safetensors library, this code releases the GIL while it copies, and 
 import itertools
 import json
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Annotated, Any, NamedTuple
 
 import msgspec
@@ -104,16 +104,13 @@ def load(data: bytes | memoryview, max_header_bytes: int = _MAX_HEADER_BYTES) ->
         entries = {name: msgspec.json.decode(raw, type=_Entry) for name, raw in header.items()}
         # Thousands of tensors that name the same bytes would each be copied, which multiplies the file's size in
         # memory.
-        _check_disjoint(entry.data_offsets for entry in entries.values())
+        spans = sorted(entry.data_offsets for entry in entries.values())
+        for (_, stop), (next_start, _) in itertools.pairwise(spans):
+            if next_start < stop:
+                raise ValueError(f"two tensors overlap at byte {next_start}")
         return {name: _tensor(data[start:], entry) for name, entry in entries.items()}, metadata
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError, KeyError, ValueError) as error:
         raise InvalidTensorsError(f"invalid safetensors data: {error}") from error
-
-
-def _check_disjoint(spans: Iterable[tuple[int, int]]) -> None:
-    for (_, stop), (start, _) in itertools.pairwise(sorted(spans)):
-        if start < stop:
-            raise ValueError(f"two tensors overlap at byte {start}")
 
 
 def _tensor(data: memoryview, entry: _Entry) -> npt.NDArray[Any]:

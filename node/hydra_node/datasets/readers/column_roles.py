@@ -234,7 +234,8 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     explicit = options.prompt or options.completion
     labeled = _named(profiles, LABELS[0])
     chats = [] if labeled else _named(profiles, ("messages", "conversations"))
-    prompts = _find_prompts(profiles)
+    speakers = _named(profiles, _SPEAKERS) if _named(profiles, ("assistant",)) else []
+    prompts = _named(profiles, _PROMPTS) or speakers
     if not chats and len(_named(profiles, ("prompt", "completion"))) != 2:
         has_response = any(_named(profiles, tier) for tier in _COMPLETIONS)
         earlier_turns = prompts if has_response else []
@@ -253,11 +254,6 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     if explicit:
         raise _unclear("the prompt or completion", profiles, "both --prompt and --completion")
     return {}
-
-
-def _find_prompts(profiles: Profiles) -> list[str]:
-    speakers = _named(profiles, _SPEAKERS) if _named(profiles, ("assistant",)) else []
-    return _named(profiles, _PROMPTS) or speakers
 
 
 def _system_prompt(profiles: Profiles, roles: Roles) -> Roles:

@@ -107,16 +107,12 @@ def find_admission(
         )
     guaranteed = min(room, free_items(history, campaign))
     unchecked = min(guaranteed, free_unchecked_items(history, campaign))
-    if policy and _checks_nothing(policy):
+    # In these campaigns all of a stranger's items count as unchecked. Its answers to prompts may be another's.
+    if policy and (policy.view.unchecked_columns or policy.prompts is not None):
         guaranteed = unchecked
     if guaranteed < MIN_ITEMS:
         raise HydraError(f"the budget of campaign {campaign} is taken by those who came first")
     return Admission(None, guaranteed, unchecked)
-
-
-def _checks_nothing(policy: CampaignPolicy) -> bool:
-    """Return whether all of a stranger's items count as unchecked. Its answers to prompts may be another's."""
-    return bool(policy.view.unchecked_columns) or policy.prompts is not None
 
 
 def _choose_invitation(

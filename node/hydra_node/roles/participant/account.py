@@ -118,10 +118,6 @@ def positive_amount(amount: Amount, currency: Currency) -> int:
     return wei
 
 
-def _means_all(amount: Amount, currency: Currency) -> bool:
-    return str(amount).lower().split() in (["all"], ["all", currency.symbol.lower()])
-
-
 def job_name(client: ChainClient, number: int) -> str:
     """Return the name by which messages call the job or campaign with this ID, such as "campaign 1" or "job 2"."""
     return display_name(client.escrow.job(number).kind, number)
@@ -177,7 +173,8 @@ def unstake(session: Session, amount: Amount, role: Role) -> int:
     """
     client = session.signer
     name = role.name.lower()
-    wanted = None if _means_all(amount, client.currency) else positive_amount(amount, client.currency)
+    means_all = str(amount).lower().split() in (["all"], ["all", client.currency.symbol.lower()])
+    wanted = None if means_all else positive_amount(amount, client.currency)
     session.report(_CHAIN)
     wei = _require_unallocated(client, role, wanted)
     with client.operation():
@@ -192,8 +189,9 @@ def unstake(session: Session, amount: Amount, role: Role) -> int:
 def transfer(session: Session, amount: Amount, to: str) -> None:
     """Send tokens, or ether if `amount` names ETH, to an address or a local wallet, once the user has agreed."""
     receiver = session.address_of(to)
+    symbol = str(amount).upper().strip().lstrip("0123456789. ")  # "ETH" for "5 eth"
     # A token may call itself ETH. All of its amounts are then shown so, and must mean the token here too.
-    if _symbol_of(amount) == ETHER.symbol != session.signer.currency.symbol.upper():
+    if symbol == ETHER.symbol != session.signer.currency.symbol.upper():
         _transfer_gas(session, amount, receiver)
     else:
         _transfer_tokens(session, amount, receiver)
@@ -210,11 +208,6 @@ def _transfer_tokens(session: Session, amount: Amount, receiver: str) -> None:
     with client.operation():
         actions.transfer(client, receiver, wei)
         session.report(TokensMoved(f"{tokens} sent to {receiver}", Topic.SENT, wei))
-
-
-def _symbol_of(amount: Amount) -> str:
-    """Return the currency that an amount such as "5 eth" names, in capitals."""
-    return str(amount).upper().strip().lstrip("0123456789. ")
 
 
 def _transfer_gas(session: Session, amount: Amount, receiver: str) -> None:

@@ -9,7 +9,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
-from numpy.typing import NDArray
 from sklearn.feature_extraction.text import HashingVectorizer
 
 from hydra_node.datasets import unicode
@@ -65,7 +64,8 @@ class TextEncoder:
         parts = self._parts(items)
         words = [_words(self._folded(each)) for each in parts]
         spelling = hash_characters([" ".join(each) for each in words])
-        return Rows.of(self.view.labels(items), self._embed(parts), spelling, [_hash_words(each) for each in words])
+        words_and_pairs = [hash_tokens([*each, *map(" ".join, itertools.pairwise(each))]) for each in words]
+        return Rows.of(self.view.labels(items), self._embed(parts), spelling, words_and_pairs)
 
     def add_fluency(self, rows: Rows, items: Sequence[Item]) -> Rows:
         """Return the `rows` of the encoded `items`, with measures of how much better each text reads forward than
@@ -168,7 +168,3 @@ def _words(folded: str) -> list[str]:
 
 def _word_pairs(view: RowView, item: Item) -> set[tuple[str, str]]:
     return set(itertools.pairwise(_words(_fold(view.text(item), view.text_bytes))[:_COUNTED_WORDS]))
-
-
-def _hash_words(words: Sequence[str]) -> NDArray[np.uint32]:
-    return hash_tokens([*words, *map(" ".join, itertools.pairwise(words))])

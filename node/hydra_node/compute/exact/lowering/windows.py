@@ -32,10 +32,6 @@ from hydra_node.compute.exact.lowering.registry import OPERATORS, lowers
 _CUBIC = -0.75  # torch's parameter of the cubic convolution kernel (Keys 1981)
 
 
-def _per_axis(values: Sequence[int], count: int) -> Sequence[int]:
-    return list(values) * count if len(values) == 1 else values
-
-
 @dataclass(frozen=True)
 class _Sliding:
     """How a window slides along one axis."""
@@ -58,7 +54,8 @@ class _Sliding:
 
 
 def _slidings(count: int, *settings: Sequence[int]) -> list[_Sliding]:
-    return [_Sliding(*axis) for axis in zip(*(_per_axis(setting, count) for setting in settings), strict=True)]
+    per_axis = [list(setting) * count if len(setting) == 1 else setting for setting in settings]
+    return [_Sliding(*axis) for axis in zip(*per_axis, strict=True)]
 
 
 @dataclass(frozen=True)
