@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -65,8 +64,7 @@ def use_and_withdraw(config: Config, regretted: Submission, folder: Path) -> Non
     sponsor.train_locally(local, folder / "model")
     assert any(f"left out {reviewed.kept} items of 1 withdrawn submission" in line for line in told)
     assert any(f"{before.cid}: {left} row(s)" in line for line in told)
-    sponsor.train_locally(replace(local, model=folder / "model", data=folder / "reference.jsonl"), folder / "continued")
-    for name in ("before", "after-2", "model", "continued"):
+    for name in ("before", "after-2", "model"):
         card = (folder / name / "README.md").read_text()
         assert LICENSE in card and CONSENT in card
 

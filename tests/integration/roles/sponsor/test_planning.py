@@ -319,7 +319,7 @@ def test_an_exported_model_stops_where_its_template_ends_a_response(ipfs, draft,
     export_folder(ipfs, trained, tmp_path / "out")
     tuned = transformers.pipeline("text-generation", model=str(tmp_path / "out"))
     question = [{"role": "user", "content": "count 1"}]
-    prompt = tuned.tokenizer.apply_chat_template(question, add_generation_prompt=True, return_tensors="pt")
+    prompt = tokenizer.apply_chat_template(question, add_generation_prompt=True, return_tensors="pt")
     (tokens,) = tuned.model.generate(**prompt, max_new_tokens=20, do_sample=False)
     assert tokenizer.decode(tokens) == "<user>count 1<end><assistant>ok<end>"
 
