@@ -162,7 +162,7 @@ def test_a_removal_ends_a_job_pays_its_certified_steps_and_frees_the_stake(
         columns=ReadOptions(label="label"),
         early_stopping=False,
         reward=5000,
-        training=TrainingOptions(steps=1_000_000, min_trainers=1),
+        training=TrainingOptions(steps=100_000, min_trainers=1),  # a validator reserves 64 KiB of disk for each
         payment=PaymentOptions(min_stake=5000, duration=13 * DAY, window=LONGEST_WINDOW),
     )
     number = eve.create_job(request).number

@@ -18,6 +18,7 @@ from hydra_node.chain.contracts import actions
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.models.options import TrainingOptions
 from hydra_node.p2p.host import Host
+from hydra_node.roles.sponsor.jobs import records
 from tests.browser.dashboard.test_dashboard import TIMEOUT_MS
 from tests.support.browser import (
     AXE,
@@ -53,11 +54,14 @@ class Scene:
         return page
 
 
-def plan_job(host: Host, dataset: str) -> TrainingSpec:
+def plan_job(host: Host, dataset: str, home: Path) -> TrainingSpec:
+    """Plan the job, and record it in the sponsor's `home` as `job create` does, so that its page validates it."""
     options = TrainingOptions(steps=100, batch=64, validation_split=0.25)
-    spec = plan_request(host.ipfs, model="mlp", data=dataset, training=options).spec
-    provenance = spec.provenance.replace(title=TITLE)
-    return spec.replace(provenance=provenance, audit_rate=0.1)
+    planned = plan_request(host.ipfs, model="mlp", data=dataset, training=options)
+    provenance = planned.spec.provenance.replace(title=TITLE)
+    spec = planned.spec.replace(provenance=provenance, audit_rate=0.1)
+    records.save_own_job(home, spec.digest(), planned.validation)
+    return spec
 
 
 @contextlib.asynccontextmanager
@@ -75,7 +79,7 @@ async def training(world: World) -> AsyncIterator[Host]:
                 await asyncio.to_thread(sponsor.token.transfer, trainers.wallet(account).address, 200 * HYDRA)
                 await others.train(account)
             data = await asyncio.to_thread(publish_dataset, host, digits_files(world.folder)["reference"])
-            spec = await asyncio.to_thread(plan_job, host, data)
+            spec = await asyncio.to_thread(plan_job, host, data, world.folder / "sponsor")
             cid = await asyncio.to_thread(host.ipfs.add, spec.canonical_bytes())
             await validator.wait_for("staked")
             terms = TrainingTerms(HYDRA // 50, trainers.STAKE, spec.steps, 2, spec.seats)
@@ -113,8 +117,8 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
     expect(page.locator("#job-audits")).to_contain_text("signatures checked. Validators are paid to replay a secret 10")
     for account in (trainers.A, trainers.B):
         expect(page.locator("#job-audits")).to_contain_text(trainers.wallet(account).address[:6])
-    # Once a job has ended, its model comes before its curves.
-    expect(page.locator("#job-try h2, #job-model h2").first).to_be_in_viewport(ratio=1)
+    # Once a job has ended, its result and its model come before its curves.
+    expect(page.locator("#job-outcome h2, #job-try h2, #job-model h2").first).to_be_in_viewport(ratio=1)
     page.screenshot(path=SCREENSHOTS / f"job-top-{width}.png")
     if width > 360:  # the archive is then ready for the phone
         page.get_by_role("button", name="Prepare the model").click()
