@@ -4,6 +4,7 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from hydra_node.chain.abi.codec import encode_call
@@ -151,7 +152,8 @@ def test_lying_relays_can_only_delay_a_draw(testnet: ChainClient, monkeypatch: p
         assert "drand" in beacon.check_relays(testnet)
         beacon.relay(testnet, request)
         # A block's builder chooses its hash, which therefore must not matter.
-        assert beacon.seed_after(testnet, request) == beacon.seed_after(testnet, replace(request, block_hash=bytes(32)))
+        in_another_block = msgspec.structs.replace(request, block_hash=bytes(32))
+        assert beacon.seed_after(testnet, request) == beacon.seed_after(testnet, in_another_block)
     assert list(testnet.settlements.advance(job).event(CommitteeDrawn).holders) == [testnet.address] * 18
 
 
