@@ -44,7 +44,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
-from hydra_node.roles.sponsor.campaigns.reference import load_located, locate_models
+from hydra_node.roles.sponsor.campaigns.reference import locate_models, read_located
 from hydra_node.system import allocator
 
 MODE = result.Mode.LOCAL
@@ -203,7 +203,8 @@ def main() -> None:
     options = parser.parse_args()
     MODE.announce()
     allocator.retain_freed_memory()
-    models = load_located(locate_models(voices.VIEW, "", "", note), voices.VIEW)
+    located = locate_models(voices.VIEW, "", "", note)
+    models = ScoringModels.load(read_located(located), voices.VIEW.modality)
     print(" " * 52 + f"{'min':>8}{'median':>8}{'max':>8}")
     rows = []
     for case in options.cases:

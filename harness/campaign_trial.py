@@ -9,7 +9,7 @@ import numpy as np
 from harness import lots
 from harness.lots import Corpus, Lot
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
-from hydra_node.roles.sponsor.campaigns.reference import load_located, locate_models
+from hydra_node.roles.sponsor.campaigns.reference import locate_models, read_located
 from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
 
 REFERENCE, LOT, POPULATION = 500, 200, 4000
@@ -29,7 +29,7 @@ def memoize(compute: Callable[[list[Any]], Any], key: Callable[[Any], object]) -
 
 def load_models(corpus: Corpus) -> ScoringModels:
     located = locate_models(corpus.view, "", "", lambda text: print(text, file=sys.stderr))
-    models = load_located(located, corpus.view)
+    models = ScoringModels.load(read_located(located), corpus.view.modality)
     if models.encoder is None:
         return models
     encoder, language = cast(Any, models.encoder), cast(Any, models.language)

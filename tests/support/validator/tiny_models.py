@@ -7,7 +7,8 @@ from PIL import Image
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.row_view import RowView
-from hydra_node.roles.sponsor.campaigns.reference import load_located, locate_models
+from hydra_node.protocol.scoring_models.catalog import ScoringModels
+from hydra_node.roles.sponsor.campaigns.reference import locate_models, read_located
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
 from tests.support.items import array_view, make_item, text_view
 from tests.support.training.pretrained import save_model
@@ -39,7 +40,8 @@ def random_items(view: RowView, count: int, random: np.random.Generator) -> tupl
 def score_random_campaign(folder: Path, seed: int) -> CampaignScore:
     """Score two submissions, of photos if `seed` is even and of texts otherwise, with the models in `folder`."""
     view, choice = (TEXTS, (folder / "bert", folder / "gpt2")) if seed % 2 else (PHOTOS, (folder / "vit", ""))
-    models = load_located(locate_models(view, str(choice[0]), str(choice[1]), lambda _: None), view)
+    located = locate_models(view, str(choice[0]), str(choice[1]), lambda _: None)
+    models = ScoringModels.load(read_located(located), view.modality)
     found = random_items(view, 110, np.random.default_rng(seed))
     entries = [RevealedSubmission(number, f"0x{number:040x}", found[60 + number :: 2]) for number in (0, 1)]
     return score_campaign(found[:60], entries, view, seed=seed, models=models)

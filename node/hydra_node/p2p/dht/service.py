@@ -491,6 +491,14 @@ class Dht:
         """Set additional bootstrap addresses, replacing those of the previous call."""
         self._bootstrapper.extra = list(addresses)
 
+    async def add_contacts(self, addresses: Iterable[Address]) -> None:
+        """Ping the unknown nodes at `addresses`, so that those that respond enter the routing table.
+
+        This does nothing on a hosted network, whose host is the only node of the DHT.
+        """
+        if self._protocol.send_over_tcp is None:
+            await asyncio.gather(*(self._protocol.ping(each) for each in addresses if not self._table.at(each)))
+
     async def publish(self, key: str, value: bytes, ttl: float) -> int:
         """Publish a value under `key` for at least `ttl` seconds, and republish it while this node runs.
 

@@ -281,10 +281,9 @@ class PeerNode:
     def set_extra_bootstrap(self, addresses: Sequence[PeerAddress]) -> None:
         """Use `addresses` as additional bootstrap peers, replacing those of the previous call."""
         self._peerstore.add(addresses)
-        if self.admission is not None:  # the host is the only entry, and the only node of the DHT
-            return
-        self._extra_bootstrap = addresses
-        self.dht.set_extra_bootstrap([(address.host, address.port) for address in addresses])
+        if self.admission is None:  # on a hosted network, the host is the only entry, and the only node of the DHT
+            self._extra_bootstrap = addresses
+            self.dht.set_extra_bootstrap([(address.host, address.port) for address in addresses])
 
     async def resolve(self, peer_id: PeerId) -> list[PeerAddress]:
         """Look up the addresses of `peer_id` in the DHT, add them to the peer store and return them."""
@@ -380,6 +379,9 @@ class PeerNode:
         """Publish this node's addresses, and put the DHT in client mode if the node is not dialable."""
         self.transport.addresses = addresses
         self.dht.set_server_mode(dialable)
+        # A relay that has left may have been the only DHT node that this node knew. Nobody can introduce itself to a
+        # node behind a symmetric NAT, which would therefore neither publish its new addresses nor find anybody's.
+        await self.dht.add_contacts(report.at.endpoint for report in self.reachability.reports)
         await self.publish_addresses()
 
     async def _traverse_nat(self, stack: contextlib.AsyncExitStack) -> None:

@@ -84,7 +84,8 @@ def test_the_default_model_checks_the_transcripts_that_recur_and_survives_any_cl
         for level in (0, -(2**15))
     ]
     lots = [phoned("f4", [sentence, *WORDS * 2]), wrong, extremes]
-    honest, liar, hostile = voices.score(known, lots, reference.load_located(located, VIEW))
+    models = ScoringModels.load(reference.read_located(located), VIEW.modality)
+    honest, liar, hostile = voices.score(known, lots, models)
     assert voices.pay(honest) >= 0.9
     assert honest.unchecked == (0,)
     assert not liar.score and rule.LABEL_MISMATCH in liar.reasons

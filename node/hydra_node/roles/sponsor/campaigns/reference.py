@@ -26,7 +26,6 @@ from hydra_node.protocol.campaigns.unchecked_cases import (
 )
 from hydra_node.protocol.campaigns.wanted_groups import WantedGroup
 from hydra_node.protocol.scoring_models import catalog
-from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.system.terminal import pluralize
 
@@ -95,11 +94,6 @@ def locate_models(
 def read_located(located: Mapping[str, tuple[str, Mapping[str, Path]]]) -> dict[str, dict[str, bytes]]:
     """Read the files of the scoring models that `locate_models` has found, and return their bytes by role and name."""
     return {role: {name: path.read_bytes() for name, path in paths.items()} for role, (_, paths) in located.items()}
-
-
-def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], view: RowView) -> ScoringModels:
-    """Load the scoring models that `locate_models` has returned, ready to run. Raises UnsupportedModelError."""
-    return ScoringModels.load(read_located(located), view.modality)
 
 
 def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declared: Sequence[str]) -> UncheckedCases:
