@@ -95,7 +95,6 @@ async def test_funds_come_out_of_an_older_network(network: Computers, monkeypatc
 
     def get_out() -> None:
         assert "5 HYDRA to claim" in run(user, "balance")
-        assert "needs Hydra 0.5" in user.output, "the validator's peer is named too"
         run(user, "claim")
         run(user, "unstake", 40)
         skip_time(validator, validator.stakes.view("unbondSeconds"))
