@@ -106,7 +106,10 @@ class PausingProducer(BlockProducer):
         return self._now
 
     def chain_time(self) -> int:
-        """Return the time that members see: that of the latest block, or a later one published without a block."""
+        """Return the current time on a hosted network's chain, in Unix seconds.
+
+        It is the latest block's timestamp, unless the host has since announced a later time without mining a block.
+        """
         return max(self._published, self.chain.head.timestamp)
 
     def tick(self, seconds: float) -> None:

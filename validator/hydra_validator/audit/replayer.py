@@ -92,10 +92,10 @@ class Replayer:
         return self._folder / record.hex()
 
     def draw(self, work: StepWork) -> list[Replay]:
-        """Choose at random which gradients of a training step to recompute, and return them without queuing them.
+        """Choose at random which gradients of a training step this validator audits by recomputing them.
 
         The list is empty if none is chosen, or if the step is already queued or accused. Otherwise, the caller must
-        save the step at the path that `file_of` returns, and then pass the list to `add`.
+        save the step at the path that `file_of` returns, and then queue the list with `add`.
         """
         return [] if work.record in self._needed_records() else self._backlog.draw(work)
 

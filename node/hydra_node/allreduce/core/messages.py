@@ -225,7 +225,7 @@ class Shard(_Message, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def size(self) -> int:
-        """The number of elements in the whole gradient of which this message carries a slice."""
+        """The number of elements in the sender's whole gradient. This message carries only one slice of it."""
         return self.commitment.size
 
 

@@ -33,11 +33,13 @@ _engines: list[Any] = []  # which own the compiled code
 
 @functools.cache
 def compile_chain(chain: Chain) -> int:
-    """Compile a chain of elementwise steps to machine code, and return its address, or 0 if the chain is too long.
+    """Compile a sequence of elementwise tensor operations into one native function, and return the function's address.
 
-    That usually takes about 30 ms. The function takes the address of a table, and the numbers of rows and of columns to
-    process. For each operand in memory, the table holds two int64: the address of its first element, and the bytes from
-    one row to the next.
+    The result is 0 if the sequence is too long to compile. Compiling usually takes about 30 ms.
+
+    The native function takes the address of a table, and the numbers of rows and of columns to process. For each
+    operand in memory, the table holds two int64: the address of its first element, and the bytes from one row to the
+    next.
     """
     triple, processor, features = cpu_target.target_context.codegen().magic_tuple()
     module = ir.Module()
