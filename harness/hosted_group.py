@@ -85,17 +85,17 @@ class Group:
         """Run a command, and return its last event of each kind. Raises ProcessFailedError if it fails."""
         return finish(self.start(computer, *arguments))
 
-    def set_up(self) -> Event:
-        """Start the host and the members' trainers, let Ann sponsor, and return the host's invitation."""
-        invitation = self.run(Computer.HOST, "host", "start")["invitation"]
+    def set_up(self) -> dict[str, Event]:
+        """Start the host and the members' trainers, let Ann sponsor, and return the events of `host start`."""
+        started = self.run(Computer.HOST, "host", "start")
 
         def join(member: Computer) -> None:
-            self.run(member, "volunteer", "start", invitation["link"], "--name", member.name.lower())
+            self.run(member, "volunteer", "start", started["invitation"]["link"], "--name", member.name.lower())
 
         with ThreadPoolExecutor() as pool:
             list(pool.map(join, MEMBERS))
         self.run(Computer.HOST, "host", "allow", Computer.ANN.name.lower())
-        return invitation
+        return started
 
     def start_job(self, sponsor: Computer, out: str, *options: str) -> supervisor.Child:
         """Start the command of a default job on 178 rows, which exports its model into `out` in the sponsor's home."""

@@ -1,11 +1,11 @@
-"""The phones of `benchmarks.story`, which runs this module on a computer in the host's room.
+"""The scripted phones of `benchmarks.story`, which runs this module on a computer in the host's room.
 
     python -m benchmarks.support.speakers record LINK FOLDER NOTES [--people 30]
     python -m benchmarks.support.speakers listen NOTES [--clips 20]
 
 In the first command, scripted people join with the class's LINK, and answer each sentence that the page gives them
 with its recording from FOLDER. A tenth of the recordings is spoiled. In the second, each person listens to some clips.
-The file NOTES passes the people's links and the spoiled sentences from the first command to the second.
+The file NOTES holds a `Notes` document, which the first command adds to and the second one reads.
 """
 
 import argparse
@@ -41,10 +41,10 @@ REASONS = {
 
 
 class Notes(msgspec.Struct):
-    """The `links` of all people, the number of `clips` that they sent, and the fault of each `spoiled` sentence."""
+    """The scripted people's `links`, the `sentences` that have been recorded, and the fault of each `spoiled` one."""
 
     links: list[str] = []
-    clips: int = 0
+    sentences: set[str] = set()
     spoiled: dict[str, Spoiling] = {}
 
 
@@ -65,7 +65,7 @@ class RecordingSession:
 
     recordings: Mapping[str, Path]
     random: np.random.Generator
-    notes: Notes = field(default_factory=Notes)
+    notes: Notes
     _taken: list[int] = field(default_factory=list)
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -86,11 +86,11 @@ class RecordingSession:
         # Each sentence has one recording, which a second person could only copy. So people skip what others have read.
         async with self._turn:
             skipped = json.dumps(self._taken).encode()
-            prompts: list[dict[str, Any]] = await person.ask(
-                f"/data/campaigns/{CAMPAIGN}/prompts", skipped, count=count
-            )
-            self._taken += [each["index"] for each in prompts]
-        return prompts
+            offered = await person.ask(f"/data/campaigns/{CAMPAIGN}/prompts", skipped, count=count)
+            self._taken += [each["index"] for each in offered]
+            unread = [each for each in offered if sentence_in(each["cells"]) not in self.notes.sentences]
+            self.notes.sentences.update(sentence_in(each["cells"]) for each in unread)
+        return unread
 
     async def contribute(self, link: str, clips: int) -> None:
         """Let the person with this `link` send up to so many `clips`, and wait until the validator may fetch them."""
@@ -102,20 +102,23 @@ class RecordingSession:
                 submission = await person.submit(campaign, body)
                 await person.poll_until(CAMPAIGN, submission["id"], "revealed")
                 clips -= len(prompts)
-                self.notes.clips += len(prompts)
 
 
-async def record(link: str, folder: Path, people: int) -> Notes:
-    """Let some `people` join with the class's `link`, and share the recordings in a `folder` equally."""
+def recordings_by_sentence(folder: Path) -> dict[str, Path]:
+    """Return the file of each recording in a `folder`, by the `sentence_key` of its text."""
     listed = recognizers.list_recordings(folder)
-    recordings = dict(zip(map(sentence_key, listed.texts), listed.paths, strict=True))
-    session = RecordingSession(recordings, np.random.default_rng(0))
+    return dict(zip(map(sentence_key, listed.texts), listed.paths, strict=True))
+
+
+async def record(link: str, folder: Path, people: int, notes: Notes) -> None:
+    """Let some `people` join with the class's `link`, and share the recordings in a `folder` equally."""
+    recordings = recordings_by_sentence(folder)
+    session = RecordingSession(recordings, np.random.default_rng(0), notes)
     for number in range(1, people + 1):
         async with ScriptedPerson.opening(link, f"Speaker {number}") as person:
             session.notes.links.append(person.link)
     share = math.ceil(len(recordings) / people)
     await asyncio.gather(*(session.contribute(each, share) for each in session.notes.links))
-    return session.notes
 
 
 async def listen(link: str, clips: int, notes: Notes, random: np.random.Generator) -> Counter[str]:
@@ -159,11 +162,11 @@ def main() -> None:
     listening.add_argument("notes", type=Path)
     listening.add_argument("--clips", type=int, default=20)
     options = parser.parse_args()
+    notes = msgspec.json.decode(options.notes.read_bytes(), type=Notes)
     if options.command == "record":
-        notes = asyncio.run(record(options.link, options.folder, options.people))
+        asyncio.run(record(options.link, options.folder, options.people, notes))
         options.notes.write_bytes(msgspec.json.encode(notes))
     else:
-        notes = msgspec.json.decode(options.notes.read_bytes(), type=Notes)
         verdicts = asyncio.run(listen_together(notes, options.clips))
         print(json.dumps({"event": "listened", "votes": verdicts.total(), "verdicts": verdicts}))
 

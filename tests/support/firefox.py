@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from harness.browser_engine import FIREFOX_PREFERENCES, Brand
+from harness.phone_page import TIMEOUT_MS
 from hydra_node.devnet.chains import free_port
 from tests.support.browser import require_browser
-from tests.support.gateway import TIMEOUT_MS
 
 MICROPHONE = {"media.navigator.streams.fake": True, "media.navigator.permission.disabled": True}  # it plays a tone
 

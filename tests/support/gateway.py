@@ -12,8 +12,9 @@ from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Page, sync_playwright
 
+from harness.phone_page import TIMEOUT_MS
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, accessibility_issues, require_browser
 from tests.support.training.trainers import TrainerProcess, run, stop
 from tests.support.validator.audited_job import STAKE
@@ -21,7 +22,6 @@ from tests.support.validator.validators import PASSWORD, World
 
 HOST = "gateway.test"
 """A name for 127.0.0.1 that, like an address on a LAN, is no secure context."""
-TIMEOUT_MS = 120_000
 
 
 @dataclass
@@ -93,42 +93,6 @@ def phone_browser(*more_flags: str) -> Iterator[Browser]:
     flags += more_flags  # of a repeated flag, the last counts
     with sync_playwright() as playwright, playwright.chromium.launch(executable_path=chromium, args=flags) as browser:
         yield browser
-
-
-def new_phone(browser: Browser, **options: Any) -> BrowserContext:
-    """Return a fresh profile with a touch screen that is 360 pixels wide."""
-    phone = browser.new_context(viewport={"width": 360, "height": 740}, is_mobile=True, has_touch=True, **options)
-    phone.set_default_timeout(TIMEOUT_MS)
-    return phone
-
-
-def open_page(phone: BrowserContext, url: str) -> Page:
-    """Open a tab. `page.page_errors()` lists its uncaught exceptions."""
-    page = phone.new_page()
-    page.on("pageerror", lambda error: print(error.stack))
-    page.goto(url)
-    return page
-
-
-def join_page(phone: BrowserContext, link: str, name: str) -> Page:
-    """Open a class's link to a host's page in a new tab, and join as a person with this name."""
-    page = open_page(phone, link)
-    page.locator("#join-name").fill(name)
-    page.locator("#join-consent").check()
-    with page.expect_event("load"):
-        page.locator("#join").click()
-    return page
-
-
-def shows(page: Page, selector: str, text: str) -> None:
-    expect(page.locator(selector)).to_contain_text(text, timeout=TIMEOUT_MS)
-
-
-def submit(page: Page, outcome: str = "Thank you") -> None:
-    """Consent, submit the draft, and wait for the `outcome`."""
-    page.locator("#consent").check()
-    page.locator("#submit").tap()
-    shows(page, "#data-status", outcome)
 
 
 def check_layout(page: Page, name: str) -> None:

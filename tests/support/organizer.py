@@ -6,24 +6,22 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from playwright.sync_api import Browser, Dialog, Locator, Page, expect
+from playwright.sync_api import Browser, Dialog
 
+from harness.organizer_page import OrganizerPage
 from hydra_node.devnet.chains import free_port
 from hydra_node.hosting.folder import HostFolder, HostOptions
 from tests.support.browser import AXE, SCREENSHOTS, accessibility_issues
 from tests.support.commands import run_in
 
-SLOW_MS = 900_000
-"""For what takes a busy machine minutes, such as a plan or a job."""
 WORDS_OF_A_CHAIN = re.compile(r"\b(stak\w+|escrow\w*|gas|fees?|wallets?|passwords?|HYDRA|seats?|0x[0-9a-fA-F]{4})")
 
 
 @dataclass
-class Organizer:
+class Organizer(OrganizerPage):
     """The owner of the network in `home`, with a `page` that accepts every question and records the `alerts`."""
 
     home: Path
-    page: Page
     alerts: list[str]
 
     def start(self) -> None:
@@ -36,24 +34,6 @@ class Organizer:
 
     def stop(self) -> None:
         assert run_in(self.home, "host", "stop", password=None, timeout=600).returncode == 0
-
-    def go(self, name: str) -> None:
-        """Follow a link of the page's header."""
-        self.page.locator("header").get_by_role("link", name=name, exact=True).click()
-
-    def press(self, name: str) -> None:
-        self.page.get_by_role("button", name=name).and_(self.page.locator("button")).click(timeout=SLOW_MS)
-
-    def sees(self, selector: str, text: str | re.Pattern[str]) -> Locator:
-        """Wait until the element that a `selector` finds has a text, and return that element."""
-        found = self.page.locator(selector)
-        expect(found).to_contain_text(text, timeout=SLOW_MS)
-        return found
-
-    def download(self, name: str) -> Path:
-        with self.page.expect_download(timeout=SLOW_MS) as download:
-            self.page.get_by_role("link", name=name).click(timeout=SLOW_MS)
-        return download.value.path()
 
     def check_view(self, name: str) -> None:
         """Take screenshots of the view, and check that it is accessible, fits a phone and needs no word of a chain."""
@@ -72,7 +52,7 @@ def organizer_in(browser: Browser, home: Path) -> Iterator[Organizer]:
     HostFolder(home / "host").save_options(HostOptions(address="127.0.0.1", port=free_port(), page_port=free_port()))
     page = browser.new_context(permissions=["microphone"]).new_page()
     page.set_default_timeout(120_000)
-    organizer = Organizer(home, page, [])
+    organizer = Organizer(page, home, [])
     page.on("pageerror", lambda error: print(error.stack))
 
     def answer(dialog: Dialog) -> None:

@@ -8,11 +8,12 @@ import numpy as np
 import pytest
 from PIL import Image, ImageDraw
 
+from harness.organizer_page import SLOW_MS
 from hydra_node.models.recipe import PHOTO_MODEL
 from tests.support.commands import run_in
 from tests.support.gateway import phone_browser
 from tests.support.hub import require_model
-from tests.support.organizer import SLOW_MS, organizer_in
+from tests.support.organizer import organizer_in
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]
 PHOTOS_PER_SHAPE = 40

@@ -12,12 +12,14 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from harness import voices
+from harness.microphone import HAS_PLAYED, WATCH, Microphone
+from harness.organizer_page import SLOW_MS
+from harness.phone_page import TIMEOUT_MS, hear_next_clip, join_page, new_phone, open_page, shows, submit, vote
 from hydra_node.datasets import audio
 from hydra_node.models.recipe import SPEECH_MODEL
-from tests.support.gateway import TIMEOUT_MS, join_page, new_phone, open_page, phone_browser, shows, submit
+from tests.support.gateway import phone_browser
 from tests.support.hub import require_model
-from tests.support.microphone import HAS_PLAYED, WATCH, Microphone
-from tests.support.organizer import SLOW_MS, Organizer, organizer_in
+from tests.support.organizer import Organizer, organizer_in
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]
 SUBJECTS = ["Mama", "Baba", "Mtoto", "Mwalimu", "Rafiki", "Dada", "Kaka", "Bibi"]
@@ -71,25 +73,6 @@ def read_aloud(phone: Page, microphone: Microphone, voice: str) -> None:
     submit(phone)
 
 
-def listen(phone: Page, clips: int) -> None:
-    clip = phone.locator("#clip")
-    while not clip.inner_text():  # the page learns of the validator's check within seconds
-        phone.get_by_role("button", name="Listen to a recording").tap()
-        phone.locator("#listen:visible, #clip .play").wait_for()
-    for _ in range(clips):
-        clip.locator(".play").tap()
-        phone.wait_for_function("() => document.querySelector('#listening audio, audio').ended")
-        clip.get_by_role("button", name="It is right").tap()
-
-
-def own_link(organizer: Organizer, name: str) -> str:
-    organizer.press(f"Show link: {name}")
-    organizer.sees("#poster[open] h2", name)
-    link = organizer.page.locator("#poster .selectable").inner_text()
-    organizer.page.keyboard.press("Escape")
-    return link
-
-
 def try_by_speaking(organizer: Organizer, microphone: Microphone, sentence: str) -> str:
     clip = voices.say(sentence, "sw", "f4", np.random.default_rng(1))
     microphone.file.write_bytes(audio.encode(clip))
@@ -114,7 +97,9 @@ def collect(organizer: Organizer, browser: Browser, microphone: Microphone, tmp_
     expect(page.locator("#job-people")).to_be_empty(timeout=TIMEOUT_MS)
     for phone in phones[:2]:
         phone.reload()
-        listen(phone, clips=2)
+        for _ in range(2):
+            hear_next_clip(phone)
+            vote(phone, "It is right")
     organizer.sees("#job-summary", "4 checks by listeners")
     for name in SPEAKERS:
         organizer.sees(f"#job-audits tr:has-text('{name}') td[data-label='Given']", str(CLIPS_EACH))
@@ -135,7 +120,7 @@ def train(organizer: Organizer, browser: Browser) -> None:
     page = organizer.page
     organizer.go("People")
     for name in ("Amani", "Chausiku"):
-        laptop = open_page(browser.new_context(), own_link(organizer, name))
+        laptop = open_page(browser.new_context(), organizer.link_of(name))
         laptop.get_by_role("button", name=f"Yes, I am {name}").click(timeout=TIMEOUT_MS)
         laptop.get_by_role("button", name="Start computing").click(timeout=TIMEOUT_MS)
         organizer.sees(f"#people-computers tr:has-text('{name} (browser tab)')", "ready")

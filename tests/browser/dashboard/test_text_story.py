@@ -9,11 +9,13 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
+from harness.organizer_page import SLOW_MS
+from harness.phone_page import TIMEOUT_MS
 from hydra_node.models.recipe import TEXT_MODEL
 from tests.support.commands import run_in
-from tests.support.gateway import TIMEOUT_MS, phone_browser
+from tests.support.gateway import phone_browser
 from tests.support.hub import require_model
-from tests.support.organizer import SLOW_MS, Organizer, organizer_in
+from tests.support.organizer import Organizer, organizer_in
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]
 THINGS = ["soup", "bread", "rice", "tea", "fish", "stew", "cake", "salad", "coffee", "curry", "pie", "juice"]

@@ -9,6 +9,7 @@ import pytest
 from playwright.sync_api import Request, expect
 
 from harness.lots import to_items
+from harness.phone_page import new_phone, open_page, shows
 from hydra_node.chain.bindings.events import Committed
 from hydra_node.datasets.items import pack
 from hydra_node.datasets.readers import ReadOptions
@@ -23,14 +24,7 @@ from hydra_node.roles.participant.invitation_links import invitation_key, new_in
 from hydra_node.roles.sponsor.campaigns.invitations import invite
 from tests.support.browser import Background
 from tests.support.chain.committee import form_committee
-from tests.support.gateway import (
-    check_layout,
-    new_phone,
-    open_page,
-    phone_browser,
-    running_gateway,
-    shows,
-)
+from tests.support.gateway import check_layout, phone_browser, running_gateway
 from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import HYDRA, OFFER, TERMS, World, quiet, running_world
 

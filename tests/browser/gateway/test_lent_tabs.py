@@ -8,6 +8,7 @@ from urllib.parse import urljoin
 import pytest
 from playwright.sync_api import Page, expect
 
+from harness.phone_page import join_page, shows
 from hydra_node import Client, JobRequest, TrainingOptions
 from hydra_node.chain.bindings.events import TrainerBanned, TrainerJoined
 from hydra_node.datasets import audio
@@ -16,7 +17,7 @@ from hydra_node.gateway.people.store import PeopleStore
 from hydra_node.models.recipe import SPEECH_MODEL
 from tests.support.browser import SCREENSHOTS
 from tests.support.commands import PASSWORD
-from tests.support.gateway import join_page, phone_browser, shows
+from tests.support.gateway import phone_browser
 from tests.support.hosting import hosted
 from tests.support.hub import require_model
 from tests.support.recordings import tone

@@ -8,6 +8,7 @@ import pyarrow.parquet as pq
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from harness.phone_page import TIMEOUT_MS, hear_next_clip, join_page, new_phone, shows, submit, vote
 from hydra_node import CampaignRequest, Client, JobRequest, TrainingOptions
 from hydra_node.dashboard.server import run_dashboard
 from hydra_node.datasets import audio
@@ -18,7 +19,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.roles.participant.datasets import run_with_peers
 from tests.support.browser import SCREENSHOTS
 from tests.support.commands import PASSWORD
-from tests.support.gateway import TIMEOUT_MS, check_layout, join_page, new_phone, phone_browser, shows, submit
+from tests.support.gateway import check_layout, phone_browser
 from tests.support.hosting import hosted
 from tests.support.recordings import tone
 from tests.support.training.pretrained import save_model
@@ -58,16 +59,11 @@ def record_all(page: Page) -> list[str]:
 
 def check_all(page: Page, verdicts: dict[str, str]) -> None:
     """Hear every clip, and press the button that `verdicts` gives for its sentence."""
-    clip = page.locator("#clip")
-    while not clip.inner_text():  # the page learns of a validator's check within seconds
-        page.get_by_role("button", name="Listen to a recording").tap()
-        page.locator("#listen:visible, #clip .play").wait_for()
     for _ in verdicts:
-        clip.locator(".play").tap()
-        page.wait_for_function("() => document.querySelector('audio').ended")
+        sentence = hear_next_clip(page)
         assert "Adaeze" not in page.content()
         check_layout(page, "listening")
-        clip.get_by_role("button", name=verdicts[clip.locator(".cell").inner_text()]).tap()
+        vote(page, verdicts[sentence])
     shows(page, "#listen-status", "No recording needs your ear")
 
 

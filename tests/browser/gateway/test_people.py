@@ -13,6 +13,8 @@ import pyarrow.parquet as pq
 import pytest
 from playwright.sync_api import Browser, BrowserContext, Page, Request, Route, expect
 
+from harness.microphone import Microphone
+from harness.phone_page import TIMEOUT_MS, join_page, new_phone, open_page, shows, submit
 from hydra_node import Campaign, CampaignRequest
 from hydra_node.chain.bindings.events import Committed, Revoked
 from hydra_node.datasets import audio
@@ -21,18 +23,8 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.gateway.translation import WORDS_FILE
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from tests.support.firefox import Firefox, firefox
-from tests.support.gateway import (
-    TIMEOUT_MS,
-    check_layout,
-    join_page,
-    new_phone,
-    open_page,
-    phone_browser,
-    shows,
-    submit,
-)
+from tests.support.gateway import check_layout, phone_browser
 from tests.support.hosting import Hosted, hosted
-from tests.support.microphone import Microphone
 from tests.support.recordings import tone
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]

@@ -16,6 +16,7 @@ from PIL import Image
 from playwright.sync_api import Page, expect
 
 from harness.lots import to_items
+from harness.phone_page import TIMEOUT_MS, new_phone, open_page, submit
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import BondSettled, Claimed, Committed, Revealed
 from hydra_node.chain.contracts.client import ChainClient
@@ -35,15 +36,7 @@ from hydra_node.protocol.campaigns.wanted_groups import parse_wants
 from hydra_node.protocol.terms import Offer
 from tests.support.browser import TITLE, Background
 from tests.support.data import require_data
-from tests.support.gateway import (
-    TIMEOUT_MS,
-    check_layout,
-    new_phone,
-    open_page,
-    phone_browser,
-    running_gateway,
-    submit,
-)
+from tests.support.gateway import check_layout, phone_browser, running_gateway
 from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import HYDRA, TERMS, WINDOW, World, eventually, quiet, running_world
 

@@ -16,22 +16,14 @@ import pytest
 from PIL import Image
 from playwright.sync_api import Browser, BrowserContext, Page, Route, expect
 
+from harness.microphone import Microphone
+from harness.phone_page import TIMEOUT_MS, join_page, new_phone, open_page, shows, submit
 from hydra_node import Campaign, CampaignRequest
 from hydra_node.chain.bindings.events import Committed, Revoked
 from hydra_node.datasets import audio
 from hydra_node.gateway.translation import WORDS_FILE, Translation
-from tests.support.gateway import (
-    TIMEOUT_MS,
-    check_layout,
-    join_page,
-    new_phone,
-    open_page,
-    phone_browser,
-    shows,
-    submit,
-)
+from tests.support.gateway import check_layout, phone_browser
 from tests.support.hosting import Hosted, hosted
-from tests.support.microphone import Microphone
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 LAN_ADDRESS = "192.0.2.1"  # mapped to loopback, but no secure context

@@ -12,10 +12,11 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Page
 
+from harness.phone_page import join_page, new_phone, shows, submit
 from hydra_node.devnet.chains import free_port
 from hydra_node.hosting.folder import HostFolder, HostOptions
 from tests.support.commands import PASSWORD, run_in
-from tests.support.gateway import join_page, new_phone, phone_browser, shows, submit
+from tests.support.gateway import phone_browser
 from tests.support.hosting import printed_link, printed_page_link
 from tests.support.hub import require_model
 from tests.support.model_cards import run_card_code

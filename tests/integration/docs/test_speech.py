@@ -17,16 +17,17 @@ from playwright.sync_api import Page, expect
 
 from harness.data import SPOKEN_DIGITS
 from harness.error_rates import word_error
+from harness.microphone import Microphone
+from harness.phone_page import join_page, new_phone, open_page, shows, submit
 from hydra_node.datasets import audio
 from hydra_node.devnet.chains import free_port
 from hydra_node.hosting.folder import HostFolder, HostOptions
 from tests.support.browser import SCREENSHOTS
 from tests.support.commands import PASSWORD, run_in
 from tests.support.data import require_data
-from tests.support.gateway import check_layout, join_page, new_phone, open_page, phone_browser, shows, submit
+from tests.support.gateway import check_layout, phone_browser
 from tests.support.hosting import printed_link, printed_page_link
 from tests.support.hub import require_model
-from tests.support.microphone import Microphone
 from tests.support.paths import ROOT
 from tests.support.tutorials import blocks_of
 

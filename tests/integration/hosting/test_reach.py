@@ -18,6 +18,7 @@ from playwright.sync_api import Error as PlaywrightError
 from zeroconf import AddressResolverIPv4, DNSOutgoing, ServiceInfo, Zeroconf
 
 from harness.networks import NamespacesUnavailableError, Switch
+from harness.phone_page import join_page, new_phone, open_page, shows, submit
 from hydra_node import Client, Config, JobRequest, TrainingOptions
 from hydra_node.chain.bindings.events import Revealed
 from hydra_node.datasets.readers import ReadOptions
@@ -28,7 +29,7 @@ from tests.integration.hosting.test_outages import fresh, open_campaign, table
 from tests.support.browser import Background
 from tests.support.commands import PASSWORD, run_in
 from tests.support.computers import eventually
-from tests.support.gateway import join_page, new_phone, open_page, phone_browser, shows, submit
+from tests.support.gateway import phone_browser
 from tests.support.hosting import Hosted, documented_proxy, hosted
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]

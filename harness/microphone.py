@@ -6,8 +6,8 @@ from pathlib import Path
 import numpy as np
 from playwright.sync_api import Page, expect
 
+from harness.phone_page import TIMEOUT_MS
 from hydra_node.datasets import audio
-from tests.support.gateway import TIMEOUT_MS
 
 PAUSE_SAMPLES = audio.SAMPLE_RATE
 """The silence before and after speaking."""

@@ -1,0 +1,59 @@
+"""What a person does on the page for phones, in a Chromium that has a phone's screen."""
+
+from typing import Any
+
+from playwright.sync_api import Browser, BrowserContext, Page, expect
+
+TIMEOUT_MS = 120_000
+
+
+def new_phone(browser: Browser, **options: Any) -> BrowserContext:
+    """Return a fresh profile with a touch screen that is 360 pixels wide."""
+    phone = browser.new_context(viewport={"width": 360, "height": 740}, is_mobile=True, has_touch=True, **options)
+    phone.set_default_timeout(TIMEOUT_MS)
+    return phone
+
+
+def open_page(phone: BrowserContext, url: str) -> Page:
+    """Open a tab. `page.page_errors()` lists its uncaught exceptions."""
+    page = phone.new_page()
+    page.on("pageerror", lambda error: print(error.stack))
+    page.goto(url)
+    return page
+
+
+def join_page(phone: BrowserContext, link: str, name: str) -> Page:
+    """Open a class's link to a host's page in a new tab, and join as a person with this name."""
+    page = open_page(phone, link)
+    page.locator("#join-name").fill(name)
+    page.locator("#join-consent").check()
+    with page.expect_event("load"):
+        page.locator("#join").click()
+    return page
+
+
+def shows(page: Page, selector: str, text: str) -> None:
+    expect(page.locator(selector)).to_contain_text(text, timeout=TIMEOUT_MS)
+
+
+def submit(page: Page, outcome: str = "Thank you") -> None:
+    """Consent, submit the draft, and wait for the `outcome`."""
+    page.locator("#consent").check()
+    page.locator("#submit").tap()
+    shows(page, "#data-status", outcome)
+
+
+def hear_next_clip(page: Page) -> str:
+    """Play another person's recording to its end, and return its sentence. The page then asks for a vote."""
+    clip = page.locator("#clip")
+    while not clip.inner_text():  # the page learns of the validator's check within seconds
+        page.get_by_role("button", name="Listen to a recording").tap()
+        page.locator("#listen:visible, #clip .play").wait_for()
+    clip.locator(".play").tap()
+    page.wait_for_function("() => document.querySelector('audio').ended")
+    return clip.locator(".cell").inner_text()
+
+
+def vote(page: Page, answer: str) -> None:
+    """Tap the button with this `answer` under the recording that has been heard."""
+    page.locator("#clip").get_by_role("button", name=answer).tap()
