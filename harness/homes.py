@@ -42,6 +42,7 @@ table inet filter {{
   chain forward {{
     type filter hook forward priority filter
     {udp}
+    {outgoing}
     ct status dnat accept
     iifname net0 ct state new,invalid {unsolicited}
   }}
@@ -68,6 +69,7 @@ class Home:
         symmetric: Whether each connection gets a random external port, which defeats hole punching.
         udp: Whether UDP passes the router.
         rejects: Whether the router answers unsolicited packets with an error instead of dropping them.
+        only_https: Whether the router lets out nothing but TCP connections to port 443, as on some campuses.
     """
 
     rate: float | None = None
@@ -76,6 +78,7 @@ class Home:
     symmetric: bool = False
     udp: bool = True
     rejects: bool = False
+    only_https: bool = False
 
 
 @dataclass(frozen=True)
@@ -128,6 +131,15 @@ class Homes(Network):
     def on_router(self, host: int, *commands: str) -> str:
         """Run shell commands on a home's router and return their output."""
         return _run(self._router(host), *commands)
+
+    def forward_port(self, host: int, port: int) -> None:
+        """Have a home's router forward a TCP port to its computer, also for calls that come from inside the home."""
+        computer = f"192.168.{host}.2"
+        self.on_router(
+            host,
+            f"nft add rule inet filter prerouting ip daddr {self.address(host)} tcp dport {port} dnat ip to {computer}",
+            f"nft add rule inet filter postrouting ip saddr {computer} ip daddr {computer} masquerade",
+        )
 
     def renumber(self, host: int) -> str:
         """Give a home's router another IPv4 address, as some providers do every night, and return it."""
@@ -191,6 +203,7 @@ class Homes(Network):
         rules = FIREWALL.format(
             ports="fully-random" if home.symmetric else "",
             udp="" if home.udp else "meta l4proto udp drop",
+            outgoing="oifname net0 tcp dport 443 accept; oifname net0 drop" if home.only_https else "",
             unsolicited="reject" if home.rejects else "drop",
         )
         _run(router, f"echo '{rules}' | nft -f -")

@@ -46,9 +46,11 @@ def submit(page: Page, outcome: str = "Thank you") -> None:
 def hear_next_clip(page: Page) -> str:
     """Play another person's recording to its end, and return its sentence. The page then asks for a vote."""
     clip = page.locator("#clip")
+    button_or_clip = page.locator("#listen:visible, #clip .play")
+    button_or_clip.wait_for()  # after a vote, the page fetches the next clip by itself
     while not clip.inner_text():  # the page learns of the validator's check within seconds
         page.get_by_role("button", name="Listen to a recording").tap()
-        page.locator("#listen:visible, #clip .play").wait_for()
+        button_or_clip.wait_for()
     clip.locator(".play").tap()
     page.wait_for_function("() => document.querySelector('audio').ended")
     return clip.locator(".cell").inner_text()

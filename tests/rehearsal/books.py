@@ -49,7 +49,7 @@ def check_nothing_was_paid_twice(client: ChainClient, jobs: int) -> None:
     validators = [staked.operator for staked in find(events.Staked) if staked.role == Role.VALIDATOR]
     assert len(validators) == len(set(validators))
     commitments = find(events.Committed)
-    assert len(commitments) == len({committed.payer for committed in commitments})
+    assert len(commitments) == len({(committed.job_id, committed.contributor) for committed in commitments})
     for committed in commitments:
         assert find(events.BondSettled, submission_id=committed.submission_id, returned=True)
 

@@ -91,7 +91,11 @@ def _on_disk(home: Path) -> tuple[int, int]:
 
 def _of_processes(friends: Friends, machine: Machine) -> tuple[Usage, int]:
     """Return what a machine's processes hold, and apart from that, the number of their Unix sockets."""
-    processes = friends.processes(machine)
+    processes = []
+    for process in friends.processes(machine):
+        with contextlib.suppress(psutil.NoSuchProcess):
+            if process.name() != "caddy":  # the host's proxy is no part of Hydra
+                processes.append(process)
     usages = [usage_of(process, is_under_wine=machine is WINDOWS) for process in processes]
     total = Usage(*map(sum, zip(Usage(0, 0, 0), *usages, strict=True)))
     unix_sockets = 0 if machine is WINDOWS else sum(map(_count_unix_sockets, processes))

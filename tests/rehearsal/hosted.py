@@ -1,4 +1,7 @@
-"""The rehearsal of docs/how-to/host.md, with every computer behind its own router, and a phone that gives data.
+"""The rehearsal of docs/how-to/host.md, with every computer behind its own router, and the host behind a proxy.
+
+A phone gives rows to one campaign. In a second one, three people record sentences and check one another's. One trainer
+is on a campus that lets only HTTPS out, so all of its traffic crosses the proxy in WebSockets.
 
 In the first job, the host loses its power and then its connection. Afterward it loses its disk, and returns from a
 backup with only the base installation. It removes the cheat once that has been convicted.
@@ -6,6 +9,7 @@ backup with only the base installation. It removes the cheat once that has been 
 
 import asyncio
 import contextlib
+import itertools
 import re
 import shlex
 import shutil
@@ -14,7 +18,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+import pyarrow.parquet
 from eth_utils.address import to_checksum_address
+from huggingface_hub import snapshot_download
 from sklearn.datasets import load_breast_cancer
 
 from examples.demo.cluster import with_keys
@@ -28,11 +34,12 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.hosting import treasury
-from hydra_node.hosting.folder import HostFolder
+from hydra_node.hosting.folder import HostFolder, HostOptions
 from hydra_node.hosting.members import MemberBook
+from hydra_node.models.recipe import SPEECH_MODEL
 from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.system import filesystem
-from tests.rehearsal import books
+from tests.rehearsal import books, speakers
 from tests.rehearsal.machines import (
     CHEAT,
     CONTRIBUTORS,
@@ -44,19 +51,24 @@ from tests.rehearsal.machines import (
     Machine,
     connected,
 )
-from tests.rehearsal.story import CAMPAIGN, FIRST_JOB, SUBMITTED_ROWS, Rehearsal, on_each
+from tests.rehearsal.story import CAMPAIGN, SUBMITTED_ROWS, Rehearsal, on_each
+from tests.support.hosting import proxy_command
 from tests.support.seeds import SEED
 
 HOST = Machine("host", Home(upnp=True), Installation.VALIDATOR, keeps_address=True)
-RELAYED = Machine("relayed", Home(symmetric=True), Installation.BASE)
+CAMPUS = Machine("campus", Home(only_https=True), Installation.BASE)
 OUTSIDER = Machine("outsider", Home(), Installation.BASE)
-COMPUTERS = (HOST, SPONSOR, VOLUNTEER, WINDOWS, RELAYED, CHEAT, OUTSIDER)
+COMPUTERS = (HOST, SPONSOR, VOLUNTEER, WINDOWS, CAMPUS, CHEAT, OUTSIDER)
 PHONE = Machine("phone", Guest(COMPUTERS.index(HOST)))
+SPEAKERS = Machine("speakers", Home())
 NAMES_IN_THE_GUIDE = {SPONSOR: "ann", CHEAT: "eve"}
 LINK = "GROUP_LINK"
 
 ROUND_TRIP_SECONDS = 0.05
 TYPED_ROWS = 5
+SPEECH_CAMPAIGN = CAMPAIGN + 1
+SUBJECTS = ("Mama", "Baba", "Mtoto", "Mwalimu", "Rafiki", "Dada")
+ACTIONS = ("anapika", "anasoma", "anaimba", "analala", "anacheza", "anaandika")
 LONG_JOB_STEPS = 200
 WINDOW_SECONDS = 120
 POWER_CUT_SECONDS = 150  # longer than the job's window, and than any command waits for a chain
@@ -65,13 +77,16 @@ CUT_OFF_SECONDS = 50
 
 @contextlib.contextmanager
 def rehearsal(folder: Path, chromium: str) -> Iterator[Rehearsal]:
-    with connected(folder, (*COMPUTERS, PHONE), ROUND_TRIP_SECONDS) as friends:
+    # The validator checks recordings with this model, and cannot reach the hub from the emulation.
+    snapshot_download(SPEECH_MODEL, allow_patterns=["*.json", "*.txt", "*.safetensors"])
+    with connected(folder, (*COMPUTERS, PHONE, SPEAKERS), ROUND_TRIP_SECONDS) as friends:
         yield HostedRehearsal(friends, chromium)
 
 
 class HostedRehearsal(Rehearsal):
     GUIDE = "host.md"
-    TRAINERS = (VOLUNTEER, WINDOWS, RELAYED)
+    FIRST_JOB = SPEECH_CAMPAIGN + 1
+    TRAINERS = (VOLUNTEER, WINDOWS, CAMPUS)
     DAEMONS = (HOST, *TRAINERS)
     VICTIMS = (*DAEMONS, SPONSOR)
     FRAGILE = (SPONSOR, TRAINERS[SEED % len(TRAINERS)])
@@ -80,6 +95,7 @@ class HostedRehearsal(Rehearsal):
         super().__init__(friends, chromium)
         self.is_founded = asyncio.Event()
         self.has_removed_the_cheat = False
+        self.speakers_accounts: list[str] = []
 
     @property
     def host_folder(self) -> HostFolder:
@@ -95,11 +111,14 @@ class HostedRehearsal(Rehearsal):
     async def found_network(self) -> None:
         friends = self.friends
         self.say("the host starts")
-        invitation = (await friends.run(HOST, self.printed("hydra-node host start")))["invitation"]
+        friends.network.forward_port(friends.machines.index(HOST), 443)
+        await self.start_proxy()
+        proxy = {"laptop.example.ts.net": friends.public_ip(HOST)}
+        started = await friends.run(HOST, self.printed("hydra-node host start --public-url", proxy))
+        invitation = started["invitation"]
         address = f"{friends.public_ip(HOST)}:8490"
-        assert f"={address}+" in invitation["link"], "the router has not opened the port"
-        # The phone has no resolver for `.local` names.
-        self.placeholders |= {"PAGE_LINK": invitation["page_link_by_address"], LINK: invitation["link"]}
+        assert address in invitation["link"], "the router has not opened the port"
+        self.placeholders |= {"PAGE_LINK": invitation["page_link"], LINK: invitation["link"]}
         access = replace(self.host_folder.access(treasury.OPERATOR), addresses=(address,))
         deployment = Deployment.load(self.host_folder.deployment_file)
         self.client = ChainClient(Rpc(access.url, chain_id=HOSTED_CHAIN), deployment)
@@ -113,6 +132,14 @@ class HostedRehearsal(Rehearsal):
         await friends.run(HOST, self.printed("hydra-node host allow"))
         await friends.start_module(CHEAT, "cheat", str(HOSTED_CHAIN), "10000")
         await on_each((HOST, SPONSOR, VOLUNTEER, WINDOWS), self.consult_doctor)
+
+    async def start_proxy(self) -> None:
+        """Run Caddy on the host, as its system would, and have all machines trust Caddy's own authority."""
+        friends, home = self.friends, self.friends.home(HOST)
+        command = proxy_command(home, friends.public_ip(HOST), HostOptions().page_port)
+        await friends.start_program(HOST, "proxy", ["setsid", "--fork", *command])
+        authority = await friends.until(lambda: next(home.glob(".local/**/root.crt"), None), "the proxy's authority")
+        friends.settings["SSL_CERT_FILE"] = str(authority)
 
     async def volunteer(self, machine: Machine) -> None:
         await self.friends.run(machine, self.printed("hydra-node volunteer start"), f"--name={machine.name}")
@@ -131,6 +158,7 @@ class HostedRehearsal(Rehearsal):
         (entry,) = (path for path in friends.home(HOST).glob(".config/**/hydra-host-*") if not path.is_symlink())
         (line,) = re.findall(r"^Exec(?:Start)?=(.*)", entry.read_text(encoding="utf-8"), re.MULTILINE)
         stopped_at = history.now
+        await self.start_proxy()
         await friends.start_program(HOST, "boot", ["setsid", "--fork", *shlex.split(line)])
         await friends.until(lambda: history.now > stopped_at + 5, "the return of the host")
 
@@ -154,11 +182,48 @@ class HostedRehearsal(Rehearsal):
         await self.friends.succeeds(self.phone)
         async with self.mishaps.turn:
             await self.friends.run(SPONSOR, f"hydra-node dataset pull campaign:{CAMPAIGN} --out bought.parquet")
+        await self.collect_speech()
+
+    async def collect_speech(self) -> None:
+        """The dataset must hold every recording but the one that the listeners have dropped."""
+        friends, home = self.friends, self.friends.home(SPONSOR)
+        self.say("the speech campaign begins")
+        sentences = [f"{subject} {action} leo." for subject, action in itertools.product(SUBJECTS, ACTIONS)]
+        (home / "sentences.txt").write_text("\n".join(sentences), encoding="utf-8")
+        async with self.mishaps.turn:
+            campaign = await friends.start(SPONSOR, self.printed("hydra-node campaign create --prompts"))
+            await self.on_chain(events.JobOpened, SPEECH_CAMPAIGN)
+            link = self.placeholders["PAGE_LINK"]
+            phones = await friends.start_module(SPEAKERS, "speakers", self.chromium, "record", link)
+            await friends.event(phones.name, "joined")
+        recorded = await friends.event(phones.name, "recorded")
+        self.speakers_accounts = recorded["accounts"]
+        self.say("the speakers have recorded")
+
+        async with self.mishaps.turn:
+            await self.let_speakers_listen(recorded["misread"])
+            await friends.run(SPONSOR, f"hydra-node job cancel {SPEECH_CAMPAIGN}")
+        await friends.succeeds(campaign)
+        for account in self.speakers_accounts:
+            await self.on_chain(events.Claimed, SPEECH_CAMPAIGN, account=account)
+        async with self.mishaps.turn:
+            await friends.run(SPONSOR, f"hydra-node dataset pull campaign:{SPEECH_CAMPAIGN} --out speech.parquet")
+        kept = pyarrow.parquet.read_table(home / "speech.parquet")["text"].to_pylist()
+        assert sorted(kept) == sorted(recorded["correct"])
+        self.say("the speakers are paid, and the dataset lacks only the recording that the listeners have dropped")
+
+    async def let_speakers_listen(self, misread: str) -> None:
+        friends = self.friends
+        await friends.run(HOST, self.printed("hydra-node people confirm"))
+        shown = [await friends.run(HOST, "hydra-node people link", name) for name in speakers.VOICES]
+        links = [each["person_link"]["link"] for each in shown]
+        phones = await friends.start_module(SPEAKERS, "speakers", self.chromium, "listen", misread, *links)
+        await friends.succeeds(phones)
 
     async def open_job(self, job: int) -> Participant:
         command = self.printed("hydra-node job create", {"TABLE.csv": "bought.parquet", "COLUMN": "label"})
         options = [f"--seed={SEED + job}", "--no-early-stopping"]
-        if (job - FIRST_JOB) % 2 == 0:  # the guide's own job is so short that most mishaps miss its steps
+        if (job - self.FIRST_JOB) % 2 == 0:  # the guide's own job is so short that most mishaps miss its steps
             options.append(f"--steps={LONG_JOB_STEPS}")
             options = with_keys(self.friends.home(SPONSOR), options, window=WINDOW_SECONDS)
         return await self.friends.start(SPONSOR, command, *options)
@@ -199,7 +264,7 @@ class HostedRehearsal(Rehearsal):
         assert "A host admitted the trainers" in (model / "README.md").read_text(encoding="utf-8")
         model.rename(model.with_name(f"model-{job}"))
 
-        if job == FIRST_JOB:
+        if job == self.FIRST_JOB:
             await self.restore_backup()
         if self.client.history.find(events.Slashed) and not self.has_removed_the_cheat:
             await self.remove_the_cheat(job)
@@ -244,7 +309,8 @@ class HostedRehearsal(Rehearsal):
         status = await self.friends.run(HOST, self.printed("hydra-node host status"))
         assert "a member has connected" in status["hosting"]["reachable_from"]
         members = {each["name"]: each for each in status["members"]["items"]}
-        assert members["page"]["items"] == TYPED_ROWS, members["page"]
+        recordings = len(speakers.VOICES) * speakers.CLIPS_EACH
+        assert members["page"]["items"] == TYPED_ROWS + recordings, members["page"]
         for machine in self.TRAINERS:
             member, wallet = members[machine.name], self.friends.address(machine)
             earned = sum(books.paid(self.client, job, wallet) for job in range(CAMPAIGN, last_job + 1))
@@ -257,4 +323,5 @@ class HostedRehearsal(Rehearsal):
     def holders(self) -> tuple[list[str], int]:
         folder = self.host_folder
         members = [each.account for each in MemberBook.load(folder.members_file).members]
-        return [to_checksum_address(treasury.account_of(folder)), *members], self.client.token.total_supply()
+        wallets = [to_checksum_address(treasury.account_of(folder)), *members, *self.speakers_accounts]
+        return wallets, self.client.token.total_supply()

@@ -211,7 +211,8 @@ class Friends(Supervisor):
         }
         if machine.installation:  # Chromium needs a short path for its socket
             own["TMPDIR"] = str(private_directory(home / "tmp"))
-        if machine is SPONSOR:  # no route leads out of the emulation
+        if machine.installation in (Installation.SPONSOR, Installation.VALIDATOR):
+            # No route leads out of the emulation.
             own |= {"HF_HUB_CACHE": HF_HUB_CACHE, "HF_HUB_OFFLINE": "1"}
         # The machines share one processor, so none may give way to the others or start a thread for each core.
         shared = {

@@ -22,6 +22,11 @@ def compute(page: Page) -> None:
         page.wait_for_timeout(5000)
 
 
+def account_of(page: Page) -> str:
+    """Return the address that is paid for the data of the person who uses a host's page."""
+    return page.evaluate("import('/static/person.js').then((module) => module.currentAccount)")
+
+
 def give_rows(page: Page, table: Path) -> None:
     """Join a host's page, submit the rows, and return when the page shows their result."""
     page.get_by_label("Your name").fill("Phone")
@@ -37,8 +42,7 @@ def give_rows(page: Page, table: Path) -> None:
     page.locator("#consent").check()
     page.locator("#submit").tap()
     expect(page.locator("#data-status")).to_contain_text("Thank you")
-    account = page.evaluate("import('/static/person.js').then((module) => module.currentAccount)")
-    emit(event="contributing", payout=account)
+    emit(event="contributing", payout=account_of(page))
     page.locator("#submitted", has_text="accepted.").wait_for(timeout=0)
 
 
@@ -47,7 +51,8 @@ if __name__ == "__main__":
     expect.set_options(timeout=ACTION_MS)
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium, args=["--disable-gpu"])
-        tab = browser.new_page(**playwright.devices["Pixel 7"], ignore_https_errors=True)  # as one accepts the warning
+        # The proxy's certificate is from its own authority.
+        tab = browser.new_page(**playwright.devices["Pixel 7"], ignore_https_errors=True)
         tab.set_default_timeout(ACTION_MS)
         tab.on("pageerror", lambda error: print("Traceback of the page:", error.stack, file=sys.stderr, flush=True))
         tab.goto(link)

@@ -27,7 +27,7 @@ from tests.rehearsal.machines import (
     connected,
 )
 from tests.rehearsal.public_chain import CHAIN_ID, SUPPLY, PublicChain, public_chain
-from tests.rehearsal.story import CAMPAIGN, FIRST_JOB, SUBMITTED_ROWS, Rehearsal, on_each
+from tests.rehearsal.story import CAMPAIGN, SUBMITTED_ROWS, Rehearsal, on_each
 from tests.support.chain.drand import PUBLIC_KEY
 from tests.support.chain.faults import HOSTED_FAULTS
 from tests.support.paths import ROOT
@@ -56,6 +56,7 @@ def rehearsal(folder: Path, chromium: str) -> Iterator[Rehearsal]:
 
 class PublicRehearsal(Rehearsal):
     GUIDE = "testnet.md"
+    FIRST_JOB = CAMPAIGN + 1
     TRAINERS = (VOLUNTEER, WINDOWS, GATEWAY)
     DAEMONS = (*STAYING, *TRAINERS)
     VICTIMS = (*DAEMONS, SPONSOR, PHONE)
@@ -142,7 +143,7 @@ class PublicRehearsal(Rehearsal):
     async def after_job(self, job: int) -> None:
         friends, token = self.friends, self.client.token
         await friends.run(SPONSOR, self.printed("hydra-node job export", {"$JOB": str(job)}))
-        if job == FIRST_JOB:
+        if job == self.FIRST_JOB:
             await friends.run(LEAVING, self.printed("hydra-node claim"))  # it may have left before it collected a fee
         payout = self.wallet_of_the_phone()
         await friends.until(lambda: token.balance_of(payout) >= self.wages_of_the_phone(), "the phone's pay")

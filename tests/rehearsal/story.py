@@ -25,7 +25,7 @@ from tests.rehearsal.mishaps import Mishap, Mishaps
 from tests.support.seeds import SEED
 
 STAGE_SECONDS = 2400  # catches hangs, which nodes that keep reporting outages would hide
-CAMPAIGN, FIRST_JOB = 1, 2
+CAMPAIGN = 1
 MIN_JOBS = 3
 SUBMITTED_ROWS = 30
 
@@ -35,6 +35,7 @@ class Rehearsal(ABC):
 
     Attributes:
         GUIDE: The file in docs/how-to whose commands are typed.
+        FIRST_JOB: The number of the first training job, which follows the campaigns.
         TRAINERS: The honest trainers.
         DAEMONS: The machines that serve from job to job, and must not grow.
         VICTIMS: The machines that have mishaps.
@@ -46,6 +47,7 @@ class Rehearsal(ABC):
     """
 
     GUIDE: ClassVar[str]
+    FIRST_JOB: ClassVar[int]
     TRAINERS: ClassVar[Sequence[Machine]]
     DAEMONS: ClassVar[Sequence[Machine]]
     VICTIMS: ClassVar[Sequence[Machine]]
@@ -75,15 +77,15 @@ class Rehearsal(ABC):
                 friends.power_off_all()
 
     async def play(self, minutes: float) -> None:
-        """After the campaign, begin jobs for so many `minutes`, but at least MIN_JOBS."""
+        """After collecting data, begin jobs for so many `minutes`, but at least MIN_JOBS."""
         async with asyncio.timeout(STAGE_SECONDS):
             await self.found_network()
         await self.with_mishaps(self.collect_data(), self.FRAGILE)
 
         end = time.monotonic() + 60 * minutes
         computers = [machine for machine in self.VICTIMS if machine.installation]
-        for job in itertools.count(FIRST_JOB):
-            await self.with_mishaps(self.train(job), computers if job == FIRST_JOB else self.FRAGILE)
+        for job in itertools.count(self.FIRST_JOB):
+            await self.with_mishaps(self.train(job), computers if job == self.FIRST_JOB else self.FRAGILE)
             async with asyncio.timeout(STAGE_SECONDS):
                 await self.check_pay(job)
                 await asyncio.gather(self.verify(job), self.measure(job))
@@ -155,7 +157,7 @@ class Rehearsal(ABC):
         self.say(f"job {job} begins")
         sponsor = await self.open_job(job)
         await self.on_chain(events.JobOpened, job)
-        if job == FIRST_JOB:
+        if job == self.FIRST_JOB:
             await self.disrupt(job)
         await self.friends.succeeds(sponsor)
         await self.on_chain(events.JobEnded, job)

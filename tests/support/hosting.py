@@ -80,19 +80,25 @@ def hosted(home: Path, address: str = "127.0.0.1", **options: object) -> Iterato
             network.stop()
 
 
-@contextlib.contextmanager
-def documented_proxy(folder: Path, name: str, page_port: int) -> Iterator[supervisor.Child]:
-    """Run the hosting guide's Caddyfile at `name`, or skip the test. Its authority is a root.crt in `folder`."""
+def proxy_command(folder: Path, name: str, page_port: int) -> list[str]:
+    """Write the hosting guide's Caddyfile for `name` into `folder`, and return Caddy's command, or skip the test."""
     if not shutil.which("caddy"):
         pytest.skip("Caddy is not installed; on Debian: sudo apt-get install -y caddy")
     guide = (ROOT / "docs/how-to/host.md").read_text(encoding="utf-8")
     (site,) = re.findall(r"```caddyfile\n(.*?)```", guide, re.DOTALL)
     # A test must not take port 80, ask a public authority, or add Caddy's own to the system's.
-    harmless = "{\nadmin off\nauto_https disable_redirects\nlocal_certs\nskip_install_trust\n}\n"
-    (folder / "Caddyfile").write_text(
-        harmless + site.replace("8480", str(page_port)).replace("hydra.example.org", name)
-    )
-    command = ["caddy", "run", "--config", str(folder / "Caddyfile")]
+    settings = ["admin off", "auto_https disable_redirects", "local_certs", "skip_install_trust"]
+    # A client names no server if it calls an IP address, and behind a router Caddy cannot see that address.
+    settings.append(f"default_sni {name.partition(':')[0]}")
+    own_site = site.replace("8480", str(page_port)).replace("hydra.example.org", name)
+    (folder / "Caddyfile").write_text("\n".join(["{", *settings, "}", own_site]))
+    return ["caddy", "run", "--config", str(folder / "Caddyfile")]
+
+
+@contextlib.contextmanager
+def documented_proxy(folder: Path, name: str, page_port: int) -> Iterator[supervisor.Child]:
+    """Run the hosting guide's Caddyfile at `name`, or skip the test. Its authority is a root.crt in `folder`."""
+    command = proxy_command(folder, name, page_port)
     environment = {"PATH": os.defpath, "HOME": str(folder)}
     caddy = supervisor.start("Caddy", command, folder / "caddy.log", environment=environment)
     try:
