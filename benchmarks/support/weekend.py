@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
-from playwright.sync_api import Page, sync_playwright
+from playwright.sync_api import Page, expect, sync_playwright
 
 from benchmarks.support.speakers import Notes, recordings_by_sentence, sentence_key
 from harness import hosted_group
@@ -32,6 +32,7 @@ TITLE = "Our language"
 HOURS = 3
 PATIENCE_SECONDS = 8 * 3600.0
 NOTES = "notes.json"
+HALF_OR_MORE = re.compile(r"([5-9]\d|100)%")
 
 
 @dataclass
@@ -103,7 +104,6 @@ class Weekend:
 
         self.phone.reload()
         sentence = sentence_key(hear_next_clip(self.phone))
-        self.phone.locator("#clip").screenshot(path=self.screenshots / "listening.png")
         vote(self.phone, "The words differ" if sentence in self.notes().spoiled else "It is right")
         self.phone.close()
         votes = 1 + int(self._run_scripted_phones("listen", NOTES)["listened"]["votes"])
@@ -133,9 +133,8 @@ class Weekend:
         self._take_screenshot("plan")
         organizer.press("Start the quick job")
         page.locator("#job-curves canvas").first.wait_for(timeout=1000 * PATIENCE_SECONDS)
-        halfway = "(bar) => bar && 2 * bar.value >= bar.max || document.querySelector('#record')"
-        condition = f"() => ({halfway})(document.querySelector('progress[aria-label=Progress]'))"
-        page.wait_for_function(condition, polling=5000, timeout=1000 * PATIENCE_SECONDS)
+        progress = page.get_by_role("progressbar", name="Progress", exact=True).first
+        expect(progress.locator("..")).to_contain_text(HALF_OR_MORE, timeout=1000 * PATIENCE_SECONDS)
         self._take_screenshot("training")
         page.locator("#record").wait_for(timeout=1000 * PATIENCE_SECONDS)
 
@@ -179,6 +178,7 @@ def new_weekend(recordings: Path, folder: Path) -> Iterator[Weekend]:
         with playwright.chromium.launch(executable_path=chromium, args=flags) as browser:
             page = browser.new_page(viewport={"width": 1200, "height": 800})
             page.set_default_timeout(SLOW_MS)
+            page.on("pageerror", lambda error: print(error.stack, file=sys.stderr))
             page.on("dialog", lambda question: question.accept())
             page.goto(started["organizer_page"]["url"])
             profile = new_phone(browser, permissions=["microphone"], ignore_https_errors=True)

@@ -92,7 +92,7 @@ export function train({ page, tasks, group }) {
   isAwaitingJob = task?.state === "running";
   const hasPlan = Boolean(task?.result.plan);
   offerCampaigns(page.campaigns);
-  form.hidden = hasPlan;
+  form.hidden = hasPlan; // it starts hidden, since it cannot be sent before it offers any data
   form.classList.toggle("starting", isAwaitingJob && task.action.action === "train");
   showFormTask(form, "train", task);
   update("train-plan", [task, group?.choices], () => hasPlan && planPanel(task, group?.choices ?? []));
