@@ -558,7 +558,7 @@ class HostedNetwork:
         assert access is not None
         url = replace(access, addresses=self._own_addresses(state)).url
         settings.update({"rpc": url}, session.config.home)
-        session.reconfigure(replace(session.config, rpc=url))
+        session.reconfigure(rpc=url)
 
     def _own_addresses(self, state: HostState) -> tuple[str, ...]:
         """Return the addresses for the owner's wallet. Without a remote one, its peers would stay on loopback."""

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.amounts import parse_max_fee
@@ -337,9 +337,13 @@ class Session:
             return None
         return Membership(peer_id_of(access.host_key), Identity.from_seed(access.secret), access.proxy)
 
-    def reconfigure(self, config: Config) -> None:
-        """Switch to a new configuration, as after joining a network, and drop the old chain connections."""
-        self.config = config
+    def reconfigure(self, **changes: Any) -> None:
+        """Give new values to some fields of `config`, as after joining a network, and drop the old chain connections.
+
+        Whoever has saved a setting must pass it here too. A background node gets each value that differs from the
+        configuration file as an environment variable, so a stale value would override the saved one.
+        """
+        self.config = replace(self.config, **changes)
         for connection in ("signer", "reader"):
             vars(self).pop(connection, None)
 

@@ -1,6 +1,5 @@
 """`hydra-node dashboard`: serve the web dashboard."""
 
-from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -39,8 +38,7 @@ def dashboard(
         running = network_file.read(demo)
         if running is None:
             raise NoNetworkError(f"no demo is running in {demo}", remedy="start one: make demo")
-        config = replace(client.config, rpc=running.rpc, deployment=demo / "deployment.json")
-        client.session.reconfigure(replace(config, bootstrap=running.bootstrap))
+        client.session.reconfigure(rpc=running.rpc, deployment=demo / "deployment.json", bootstrap=running.bootstrap)
         keystores = sorted(demo.glob("*/keystore"))
     elif (network := HostedNetwork(client)).is_own and (link := network.status().organizer_link):
         output.event("dashboard", f"the dashboard is at {link}", url=link)

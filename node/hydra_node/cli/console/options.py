@@ -1,6 +1,5 @@
 """Arguments that several commands share, and checks that refuse an option which would have no effect."""
 
-from dataclasses import replace
 from typing import Annotated
 
 import typer
@@ -65,5 +64,5 @@ def take_link_rpc(context: typer.Context, client: Client) -> str:
         InvalidOptionError: `--deployment` or `--bootstrap` was given too. The link sets both.
     """
     reject_conflicts(context, "a link", "deployment", "bootstrap")
-    client.session.reconfigure(replace(client.config, rpc=read_setting(client.config.home, "rpc")))
+    client.session.reconfigure(rpc=read_setting(client.config.home, "rpc"))
     return context.params["rpc"] or ""

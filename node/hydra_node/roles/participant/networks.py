@@ -5,7 +5,6 @@ its contracts. A *hosted network* has a private chain on one person's computer, 
 Joining either saves its settings in Hydra's home, so that later commands use it.
 """
 
-import dataclasses
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -160,7 +159,7 @@ def _configure_public(session: Session, offered: JoinLink, url: str, *, replace:
         session.wallets.new(session.wallet_name, session.password(is_new=True))
     deployment.save(file)
     settings.update(wanted, session.config.home)
-    session.reconfigure(dataclasses.replace(session.config, rpc=url, deployment=file, bootstrap=offered.peers))
+    session.reconfigure(rpc=url, deployment=file, bootstrap=offered.peers, wallet=session.wallet_name)
     return client
 
 
@@ -198,7 +197,7 @@ def enter_hosted(session: Session, offered: InvitationLink, name: str) -> ChainC
     if session.host_key != offered.host_key:
         wanted["wallet"] = session.wallet_name  # or creating a wallet for a public chain could change the default name
     settings.update(wanted, session.config.home)
-    session.reconfigure(dataclasses.replace(session.config, rpc=access.url, deployment=file, bootstrap=()))
+    session.reconfigure(rpc=access.url, deployment=file, bootstrap=(), wallet=session.wallet_name)
     return client
 
 
