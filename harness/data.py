@@ -24,10 +24,7 @@ PHOTOS = "real/grocery.tar.gz"
 PLAYS = "tinyshakespeare.txt"
 """About 1 MB of plain text."""
 READ_SENTENCES = "real/yoruba_speech.tar.gz"
-"""Three hours of Yoruba by one speaker, in the folders `train` and `test`, each with a metadata.csv.
-
-`make data` does not fetch it. The recordings are those of github.com/ogunlao/yoruba_speech_project.
-"""
+"""Three hours of Yoruba by one speaker, in the folders `train` and `test`, each with a metadata.csv."""
 SPOKEN_DIGITS = "real/spoken_digits.tar.gz"
 """Six people saying English digits: WAV files, and a metadata.csv with `file_name`, `text` and `speaker`."""
 SUPPORT_REQUESTS = "real/banking77.csv.gz"

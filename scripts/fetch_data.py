@@ -6,7 +6,7 @@ They go into the directory HYDRA_TEST_DATA, or else into build/data. What is alr
 publisher's license, and the tweets are offensive.
 
 Each digest below is that of the copy with which the published benchmarks ran, so it also checks the conversion. The
-photos and the spoken digits have none. CONTRIBUTING.md says how far this script has been tested.
+photos and the recordings have none. CONTRIBUTING.md says how far this script has been tested.
 """
 
 import argparse
@@ -18,6 +18,7 @@ import itertools
 import json
 import sys
 import tarfile
+import wave
 import zipfile
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -46,6 +47,7 @@ JPEG_QUALITY = 85
 DIGITS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
 SPEAKERS = ("george", "jackson", "lucas", "nicolas", "theo", "yweweler")
 TAKES = 20
+TEST_SENTENCES = 100
 
 
 def to_csv(rows: Iterable[Sequence[str]]) -> bytes:
@@ -100,6 +102,48 @@ def spoken_digits(repository: bytes) -> bytes:
             rows.append((name, word, f"s{SPEAKERS.index(speaker) + 1}"))
         add_file(target, "metadata.csv", to_csv(rows))
     return packed.getvalue()
+
+
+def read_sentences(repository: bytes) -> bytes:
+    """Return a tar archive of the Yoruba recordings, as the audio folders `train` and `test`.
+
+    Damaged files and repeated sentences are left out. The test sentences are those with the lowest digests.
+    """
+    packed = io.BytesIO()
+    with zipfile.ZipFile(io.BytesIO(repository)) as source, tarfile.open(fileobj=packed, mode="w") as target:
+        paths = find_recordings(source)
+        shuffled = sorted(paths, key=lambda text: hashlib.sha256(text.encode()).digest())
+        for split, texts in {"test": shuffled[:TEST_SENTENCES], "train": shuffled[TEST_SENTENCES:]}.items():
+            rows = [(f"{number:04}.wav", text, "s1") for number, text in enumerate(texts)]
+            for name, text, _ in rows:
+                with source.open(paths[text]) as file:
+                    add_file(target, f"{split}/{name}", file.read(MAX_FILE_BYTES))
+            add_file(target, f"{split}/metadata.csv", to_csv([("file_name", "text", "speaker"), *rows]))
+    return packed.getvalue()
+
+
+def find_recordings(source: zipfile.ZipFile) -> dict[str, str]:
+    """Return the path of a recording for each sentence of the Yoruba repository, whose list has lines NAME:TEXT."""
+    paths = {PurePosixPath(path).stem: path for path in source.namelist() if "/data/records/" in path}
+    [listing] = (path for path in source.namelist() if path.endswith("/data/raw_text_file.txt"))
+    with source.open(listing) as file:
+        lines = file.read(MAX_FILE_BYTES).decode().splitlines()
+    recordings = {}
+    for line in lines:
+        name, _, rest = line.partition(":")
+        text = rest.partition("##")[0].strip()  # the recording app ends a prompt with that mark
+        if text and name in paths and has_sound(source, paths[name]):
+            recordings[text] = paths[name]
+    return recordings
+
+
+def has_sound(source: zipfile.ZipFile, path: str) -> bool:
+    """Return whether a file in an archive is a WAV file that is neither damaged nor empty."""
+    try:
+        with source.open(path) as file, wave.open(file) as sound:
+            return sound.getnframes() > 0
+    except (wave.Error, EOFError):
+        return False
 
 
 def add_file(archive: tarfile.TarFile, name: str, content: bytes) -> None:
@@ -212,6 +256,14 @@ DATASETS = (
         data.PLAYS,
         [f"{GITHUB}/karpathy/char-rnn/master/data/tinyshakespeare/input.txt"],
         "86c4e6aa9db7c042ec79f339dcb96d42b0075e16b8fc2e86bf0ca57e2dc565ed",
+    ),
+    Dataset(
+        data.READ_SENTENCES,
+        ["https://github.com/ogunlao/yoruba_speech_project/archive/HEAD.zip"],
+        None,  # the benchmarks' copy is compressed with Opus, and has other test sentences
+        convert=read_sentences,
+        compress=True,
+        max_bytes=1500 * MEGABYTE,
     ),
     Dataset(
         data.SPOKEN_DIGITS,

@@ -17,10 +17,12 @@ from pathlib import Path
 import pytest
 from PIL import Image
 
-from harness import data
+from harness import data, recognizers
+from hydra_node.datasets import audio
 from scripts import fetch_data
 from scripts.fetch_data import DATASETS, Dataset, fetch_missing
 from tests.support.data import require_data
+from tests.support.recordings import tone
 
 BY_NAME = {dataset.name: dataset for dataset in DATASETS}
 Publish = Callable[[Dataset, list[bytes]], Dataset]
@@ -130,3 +132,22 @@ def test_spoken_digits_are_listed_with_their_words_and_speakers(monkeypatch: pyt
     with tarfile.open(fileobj=io.BytesIO(fetch_data.spoken_digits(repository.getvalue()))) as clips:
         assert b"\n0013.wav,three,s2\n" in clips.extractfile("metadata.csv").read()
         assert clips.extractfile("0013.wav").read() == b"jackson says 3"
+
+
+def test_read_sentences_are_split_without_damaged_files_or_repeats(
+    publish: Publish, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fetch_data, "TEST_SENTENCES", 1)
+    sound = audio.encode(tone(440, 1))
+    repository = io.BytesIO()
+    with zipfile.ZipFile(repository, "w") as archive:
+        lines = ["a:one ## .", "", "b:two: too", "c:one", "damaged:three", "missing:four"]
+        archive.writestr("root/data/raw_text_file.txt", "\n".join(lines))
+        for path in ("train/a.wav", "extra/b.wav", "test/c.wav"):
+            archive.writestr(f"root/data/records/{path}", sound)
+        archive.writestr("root/data/records/train/damaged.wav", b"RIFF")
+    assert fetch_missing([publish(BY_NAME[data.READ_SENTENCES], [repository.getvalue()])], tmp_path) == []
+    folder = recognizers.unpack(tmp_path / data.READ_SENTENCES, tmp_path / "unpacked")
+    train, test = (recognizers.list_recordings(folder / split) for split in ("train", "test"))
+    assert sorted([train.texts, test.texts]) == [["one"], ["two: too"]]
+    assert [path.read_bytes() for path in train.paths + test.paths] == [sound, sound]

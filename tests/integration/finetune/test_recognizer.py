@@ -40,8 +40,5 @@ def test_single_words(tmp_path: Path) -> None:
 
 @pytest.mark.timeout(3 * 3600)
 def test_sentences_of_a_language_that_whisper_hardly_knows(tmp_path: Path) -> None:
-    archive = data.find(data.READ_SENTENCES)
-    if archive is None:
-        pytest.skip(f"the dataset {data.READ_SENTENCES} is missing; harness/data.py says what it holds")
-    folder = recognizers.unpack(archive, tmp_path / "data")
+    folder = recognizers.unpack(require_data(data.READ_SENTENCES), tmp_path / "data")
     check_uses(folder / "train", recognizers.list_recordings(folder / "test"), tmp_path, max_error=0.18)
