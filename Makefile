@@ -172,7 +172,7 @@ _verify-demo:
 
 $(filter _verify-contracts%,$(VERIFY_PARTS:%=_verify-%)): $(SLITHER)
 $(filter _verify-commands%,$(VERIFY_PARTS:%=_verify-%)): $(CLUSTER)
-_verify-schedules-%: DISTRIBUTION = worksteal
+_verify-schedules: DISTRIBUTION = worksteal
 
 _verify-%:
 	$(PYTEST) $(PARALLEL) $(DURATIONS) --part=$* $(TESTS)

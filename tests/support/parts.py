@@ -37,9 +37,7 @@ SUITES = (
     Suite("api", ("tests/integration/client", "tests/integration/swarm")),
     Suite("documents", ("tests/integration/docs",)),
     Suite("readme", ("tests/integration/docs/test_readme.py",)),
-    Suite("speech", ("tests/integration/docs/test_speech.py",)),
     Suite("finetune", ("tests/integration/finetune",), parts=2, splits_files=True),
-    Suite("recognizer", ("tests/integration/finetune/test_recognizer.py",), parts=2, splits_files=True),
     Suite("compute", ("tests/integration/compute",), parts=2, splits_files=True),
     Suite("chain", ("tests/integration/chain", "tests/integration/devnet")),
     Suite("hosting", ("tests/integration/hosting", "tests/attacks/test_host.py")),
@@ -50,7 +48,7 @@ SUITES = (
     Suite("scoring", ("tests/unit/validator/scoring",)),
     Suite("units", ("tests/unit",)),
     Suite("tools", ("tests/toolchain", "benchmarks/tests")),
-    Suite("schedules", ("tests/sweeps",), parts=5, splits_files=True),
+    Suite("schedules", ("tests/sweeps",)),
 )
 PARTS = {name: suite for suite in SUITES for name in suite.part_names}
 _SUITE_BY_PATH = {PurePosixPath(path): suite for suite in SUITES for path in suite.paths}

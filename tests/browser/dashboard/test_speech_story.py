@@ -2,8 +2,11 @@
 
 import contextlib
 import itertools
+import os
 import re
 import shutil
+import subprocess
+import sys
 import zipfile
 from pathlib import Path
 
@@ -165,6 +168,13 @@ def use_the_result(organizer: Organizer, microphone: Microphone) -> None:
         assert "cc-by-4.0" in dataset.read("hydra-dataset-1/README.md").decode().lower()
 
 
+def score_again(home: Path, campaign: int) -> str:
+    """Have the organizer check the pay for a campaign, and return what the command prints."""
+    command = [sys.executable, "-m", "hydra_validator", "verify", str(campaign)]
+    environment = os.environ | {"HYDRA_HOME": str(home)}
+    return subprocess.check_output(command, env=environment, stderr=subprocess.STDOUT, text=True)
+
+
 def test_a_group_makes_a_speech_recognizer(tmp_path: Path) -> None:
     require_model(SPEECH_MODEL)
     if not shutil.which(voices.SYNTHESIZER):
@@ -176,3 +186,4 @@ def test_a_group_makes_a_speech_recognizer(tmp_path: Path) -> None:
         collect(organizer, browser, microphone, tmp_path)
         train(organizer, browser)
         use_the_result(organizer, microphone)
+        assert "the result of round 1 holds" in score_again(organizer.home, campaign=1)

@@ -38,6 +38,7 @@ def test_single_words(tmp_path: Path) -> None:
     check_uses(folder, recognizers.Recordings(paths[1::15], texts[1::15]), tmp_path, max_error=0.05)
 
 
+@pytest.mark.stress  # it repeats the test above, and the local job of `benchmarks.story`
 @pytest.mark.timeout(3 * 3600)
 def test_sentences_of_a_language_that_whisper_hardly_knows(tmp_path: Path) -> None:
     folder = recognizers.unpack(require_data(data.READ_SENTENCES), tmp_path / "data")
