@@ -103,6 +103,10 @@ class Friends(Supervisor):
         return Client(Config.load(home=self.home(machine) / "hydra", wallet="me")).session
 
     def address(self, machine: Machine) -> str:
+        if machine.installation is Installation.WINDOWS:
+            # Wine creates files that all users can read, and Hydra on Linux refuses such a key.
+            for key in self.home(machine).glob("hydra/keystore/*/*.key"):
+                key.chmod(0o600)
         return self.session(machine).address
 
     async def start(self, machine: Machine, line: str, *extra: str) -> Participant:
