@@ -48,6 +48,7 @@ DIGITS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight"
 SPEAKERS = ("george", "jackson", "lucas", "nicolas", "theo", "yweweler")
 TAKES = 20
 TEST_SENTENCES = 100
+MAX_SPEECH_BYTES = 1500 * MEGABYTE
 
 
 def to_csv(rows: Iterable[Sequence[str]]) -> bytes:
@@ -112,6 +113,9 @@ def read_sentences(repository: bytes) -> bytes:
     packed = io.BytesIO()
     with zipfile.ZipFile(io.BytesIO(repository)) as source, tarfile.open(fileobj=packed, mode="w") as target:
         paths = find_recordings(source)
+        size = sum(source.getinfo(path).file_size for path in paths.values())
+        if len(paths) <= TEST_SENTENCES or size > MAX_SPEECH_BYTES:
+            raise HydraError(f"the archive has {len(paths)} recordings of {size:,} bytes", expected="about three hours")
         shuffled = sorted(paths, key=lambda text: hashlib.sha256(text.encode()).digest())
         for split, texts in {"test": shuffled[:TEST_SENTENCES], "train": shuffled[TEST_SENTENCES:]}.items():
             rows = [(f"{number:04}.wav", text, "s1") for number, text in enumerate(texts)]
@@ -263,7 +267,7 @@ DATASETS = (
         None,  # the benchmarks' copy is compressed with Opus, and has other test sentences
         convert=read_sentences,
         compress=True,
-        max_bytes=1500 * MEGABYTE,
+        max_bytes=MAX_SPEECH_BYTES,
     ),
     Dataset(
         data.SPOKEN_DIGITS,

@@ -19,6 +19,7 @@ from PIL import Image
 
 from harness import data, recognizers
 from hydra_node.datasets import audio
+from hydra_node.errors import HydraError
 from scripts import fetch_data
 from scripts.fetch_data import DATASETS, Dataset, fetch_missing
 from tests.support.data import require_data
@@ -151,3 +152,14 @@ def test_read_sentences_are_split_without_damaged_files_or_repeats(
     train, test = (recognizers.list_recordings(folder / split) for split in ("train", "test"))
     assert sorted([train.texts, test.texts]) == [["one"], ["two: too"]]
     assert [path.read_bytes() for path in train.paths + test.paths] == [sound, sound]
+
+
+@pytest.mark.parametrize("sentences", [0, 200])
+def test_an_archive_with_no_speech_or_far_too_much_is_refused(sentences: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fetch_data, "MAX_SPEECH_BYTES", 10**6)
+    repository = io.BytesIO()
+    with zipfile.ZipFile(repository, "w") as archive:
+        archive.writestr("root/data/raw_text_file.txt", "\n".join(f"a:{number}" for number in range(sentences)))
+        archive.writestr("root/data/records/a.wav", audio.encode(tone(440, 1)))
+    with pytest.raises(HydraError, match=f"has {sentences} recordings"):
+        fetch_data.read_sentences(repository.getvalue())
