@@ -7,6 +7,7 @@ was switched off meanwhile, so every `run` must be safe to repeat.
 import contextlib
 import csv
 import io
+import os
 import runpy
 import sys
 import zipfile
@@ -22,6 +23,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import PersonalDataChoice, ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy
+from hydra_node.models.exported.script import script_placeholders
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import AUTO_MODEL
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
@@ -184,9 +186,13 @@ class PlanJob(PageAction, tag="plan"):
 
 
 class StartJob(PlanJob, tag="train"):
-    """The dashboard's action that opens the job that `PlanJob` has planned, with the chosen model and epochs."""
+    """The dashboard's action that opens the job that `PlanJob` has planned, with the chosen model and epochs.
 
-    model: str = AUTO_MODEL
+    Only the models that the page offers are accepted. Any other name could be a folder on this computer, whose content
+    the job would send to the trainers.
+    """
+
+    model: Annotated[str, msgspec.Meta(pattern=rf"^({AUTO_MODEL}|openai/whisper-[\w-]+)$")] = AUTO_MODEL
     epochs: float | None = None
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
@@ -280,7 +286,11 @@ class Predict(_OnOneJob, tag="predict"):
             raise HydraError(f"the model of job {self.number} is not prepared", remedy="prepare it on the job's page")
         client.session.report(Busy("running the model"))
         # The script runs within this process, because every user of the computer can read a child's arguments.
-        sys.argv = [str(script), *(self.texts or [_uploaded(folder, "input")])]
+        # Any script but one for texts takes paths, and its errors quote the file. Such a script gets only the upload,
+        # or a request could read any file on this computer, such as the host's key.
+        arguments = self.texts if "TEXT" in script_placeholders(script.parent) else [_uploaded(folder, "input")]
+        sys.argv = [str(script), *arguments]
+        os.environ["HF_HUB_OFFLINE"] = "1"  # the model's config could otherwise make transformers download code
         try:
             with contextlib.redirect_stdout(io.StringIO()) as answer:
                 runpy.run_path(str(script))

@@ -66,8 +66,10 @@ def run(command: PageCommand, client: Client, network: HostedNetwork) -> dict[st
             client.volunteer.resume()
         case CommandKind.CANCEL:
             _cancel(client, command.number)
-        case _:
+        case _ if network.is_own:  # a home that hosts one network can also show the dashboard of another
             return _manage_group(command, network)
+        case _:
+            raise HydraError("only the page of this network's host can do that")
     return {}
 
 

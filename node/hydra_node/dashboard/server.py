@@ -61,7 +61,8 @@ _HEADERS = {
 WEB = "127.0.0.1:0"
 """The dashboard's default address, which is any free port on loopback.
 
-On a fixed port, another user of the computer could pose as the dashboard while it is down, and so steal its key.
+Another user of the computer can pose as the dashboard while it is down, and learn its next key if the port stays the
+same. A free port makes that harder; see the threat model.
 """
 TASK_CHECK_SECONDS = 2.0
 

@@ -105,7 +105,8 @@ def how_to_install(*extras: str) -> str:
         return f'run in the Hydra checkout: pip install ".[{",".join(extras)}]"'
     # The installer has recorded the source as PEP 610 says.
     origin = json.loads(importlib.metadata.distribution("hydra-node").read_text("direct_url.json") or "{}")
-    source = ("git+" if "vcs_info" in origin else "") + origin.get("url", "URL")
+    # The URL has lost its user and password, but its query may still hold a token.
+    source = ("git+" if "vcs_info" in origin else "") + origin.get("url", "URL").partition("?")[0]
     if revision := origin.get("vcs_info", {}).get("requested_revision"):
         source += f"@{revision}"
     # These installers replace the whole environment, so the command must repeat the extras that it already has.

@@ -111,7 +111,7 @@ def test_a_canceled_task_leaves_no_temporary_files(tmp_path: Path) -> None:
     scratch = tmp_path / "scratch"
     scratch.mkdir()
     waiting = "import sys, tempfile, time\nwith tempfile.TemporaryDirectory(dir=sys.argv[1]) as folder:\n"
-    install_model(tmp_path, waiting + "    open(folder + '/clip', 'w').close(); time.sleep(300)")
+    install_model(tmp_path, waiting + "    open(folder + '/clip', 'w').close(); time.sleep(300)", takes="TEXT")
     runner = TaskRunner(tmp_path, {"HYDRA_HOME": str(tmp_path / "home")})
     runner.start(Predict(number=1, texts=[str(scratch)]))
     assert supervisor.poll(lambda: list(scratch.glob("*/clip")), 250)

@@ -9,10 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import msgspec
 import pytest
 
 from hydra_node.dashboard import tasks
-from hydra_node.dashboard.actions import OUTPUT, ExportDataset, Predict
+from hydra_node.dashboard.actions import OUTPUT, ExportDataset, Predict, StartJob
 from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState, TaskStatus
 from hydra_node.errors import HydraError
 from hydra_node.system import supervisor
@@ -22,11 +23,11 @@ pytestmark = pytest.mark.timeout(300)
 ECHO = "import sys; print(open(sys.argv[1]).read().upper())"
 
 
-def install_model(folder: Path, script: str) -> None:
-    """Make it look as if the model of job 1 had been exported with this script."""
+def install_model(folder: Path, script: str, takes: str = "ROWS.csv") -> None:
+    """Make it look as if the model of job 1 had been exported with this script, which `takes` a kind of argument."""
     export = folder / "model-1" / OUTPUT / "hydra-job-1"
     export.mkdir(parents=True)
-    (export / "predict.py").write_text(script)
+    (export / "predict.py").write_text(f"# Run this model: python predict.py {takes}\n{script}")
 
 
 @pytest.fixture
@@ -97,6 +98,28 @@ def test_a_task_whose_workers_die_fails_in_the_end(tmp_path: Path, monkeypatch: 
     runner = TaskRunner(tmp_path, {"HYDRA_HOME": str(tmp_path / "home")})
     runner.start(Predict(number=1, texts=["a"]))
     assert "stopped unexpectedly" in wait_for_end(runner, SavedTask(tmp_path / "predict-1")).error
+
+
+def test_a_request_cannot_make_a_model_read_a_file_of_this_computer(tmp_path: Path) -> None:
+    install_model(tmp_path, "import sys; sys.exit(open(sys.argv[1]).read() if sys.argv[1] else 'no file')")
+    (tmp_path / "host.key").write_text("the secret")
+    runner = TaskRunner(tmp_path, {"HYDRA_HOME": str(tmp_path / "home")})
+    runner.start(Predict(number=1, texts=[str(tmp_path / "host.key")]))
+    assert wait_for_end(runner, SavedTask(tmp_path / "predict-1")).error == "no file"
+
+
+@pytest.mark.parametrize("model", ["/home/ann/private-model", "..", "openai/whisper-tiny/../../private", "~"])
+def test_a_request_cannot_train_a_folder_of_this_computer(model: str) -> None:
+    assert msgspec.convert({"action": "train", "model": "openai/whisper-small"}, StartJob)
+    with pytest.raises(msgspec.ValidationError):
+        msgspec.convert({"action": "train", "model": model}, StartJob)
+
+
+def test_a_model_that_is_tried_can_download_nothing(tmp_path: Path) -> None:
+    install_model(tmp_path, "from huggingface_hub import constants; print(constants.HF_HUB_OFFLINE)", takes="TEXT")
+    runner = TaskRunner(tmp_path, {"HYDRA_HOME": str(tmp_path / "home")})
+    runner.start(Predict(number=1, texts=["habari"]))
+    assert wait_for_end(runner, SavedTask(tmp_path / "predict-1")).result == {"answer": "True"}
 
 
 def test_an_action_that_is_under_way_is_not_begun_twice(tmp_path: Path) -> None:

@@ -97,7 +97,7 @@ def test_the_advice_repeats_how_hydra_was_installed(marker, installer, tmp_path,
     (tmp_path / marker).touch()
     record = tmp_path / "hydra_node-1.dist-info"
     record.mkdir()
-    origin = '{"url": "https://example.org/hydra", "vcs_info": {"vcs": "git", "requested_revision": "v1"}}'
+    origin = '{"url": "https://example.org/hydra?token=secret", "vcs_info": {"vcs": "git", "requested_revision": "v1"}}'
     (record / "direct_url.json").write_text(origin)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "prefix", str(tmp_path))

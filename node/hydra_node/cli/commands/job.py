@@ -108,7 +108,7 @@ def _print_coverage(output: Output, coverage: Sequence[Coverage]) -> None:
     """Print a table of groups. Before scoring, it has only what is wanted and what the reference set covers."""
     columns = ["group", "extra_percent", "reference"]
     if any(row.submitted is not None for row in coverage):
-        columns += ["submitted", "accepted", "accepted_percent"]
+        columns += ["submitted", "accepted"]
     output.table("groups", columns, [[getattr(row, name) for name in columns] for row in coverage], "no groups")
     if any(row.extra_percent for row in coverage):
         output.note("only invited contributors earn the extra percent")

@@ -38,13 +38,6 @@ class Coverage(NamedTuple):
     submitted: int | None
     accepted: int | None
 
-    @property
-    def accepted_percent(self) -> int | None:
-        """The percentage of the group's submitted items that were accepted, or None if none were scored."""
-        if not self.submitted or self.accepted is None:
-            return None
-        return 100 * self.accepted // self.submitted
-
 
 def distinct_items(view: RowView, reference: Iterable[Item]) -> list[Item]:
     """Return the items without exact duplicates, keeping the first of each. Labels are ignored in the comparison."""
