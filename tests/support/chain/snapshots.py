@@ -25,7 +25,7 @@ def deployed_chain(
 
     With `block_time` 0, blocks are mined on demand, which suits tests that wait for no on-chain deadline.
     """
-    key = f"{parameters} on {chain_id}"
+    key = f"{parameters.profile} with {parameters.overrides} on {chain_id}"
     if key not in _snapshots:
         _snapshots[key] = _snapshot(parameters, chain_id)
     shutil.copytree(_snapshots[key].name, folder, dirs_exist_ok=True)
