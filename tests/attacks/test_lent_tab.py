@@ -99,7 +99,7 @@ async def test_the_liar_is_named_and_barred_and_the_other_tab_trains_the_next_jo
     rows.write_text("x,label\n" + "".join(f"{x / 600},{'low' if x < 300 else 'high'}\n" for x in range(600)))
     first = await asyncio.to_thread(open_job, host, rows, "first")
     honest, saboteur = await asyncio.to_thread(models_of, host, first)
-    code = await asyncio.to_thread(host.network.page_link)
+    code = await asyncio.to_thread(host.page_link)
     async with ScriptedPerson.opening(code, "Ann") as ann, ScriptedPerson.opening(code, "Eve") as eve:
         host.network.confirm_people()
         async with in_background(keep_ready(ann), lend(ann, 1, honest), lend(eve, 2, saboteur)):

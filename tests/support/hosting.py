@@ -46,6 +46,10 @@ class Hosted:
     def folder(self) -> HostFolder:
         return HostFolder(self.home / "host")
 
+    def page_link(self) -> str:
+        """Return the link with which phones join: that of the invitation with the most free places."""
+        return max(self.network.status().invitations, key=lambda each: each.places_left).page_link
+
     def member(self, home: Path, name: str, may_sponsor: bool = False) -> Client:
         """Join with an invitation of one use."""
         client = Client(Config(home=home))
@@ -57,7 +61,7 @@ class Hosted:
     @contextlib.contextmanager
     def phone(self, name: str) -> Iterator[tuple[requests.Session, str]]:
         """Join the page as a person. Yield a session that shows the person's link, and the page's address."""
-        page, _, code = self.network.page_link().partition("#class=")
+        page, _, code = self.page_link().partition("#class=")
         with requests.Session() as session:
             joined = session.post(f"{page}people", json={"code": code, "name": name, "consent": True})
             joined.raise_for_status()

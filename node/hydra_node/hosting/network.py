@@ -283,17 +283,6 @@ class HostedNetwork:
         """Whether the client uses the network that this same Hydra home hosts, and so acts as its owner."""
         return self._folder.exists() and self._session.host_key == self._folder.identity().public_key
 
-    def page_link(self) -> str:
-        """Return the link with which people join the web page: that of the invitation with the most free places.
-
-        The result is "" if no invitation has room, or the client does not use a network that it hosts.
-        """
-        if not self.is_own:
-            return ""
-        # The group's invitation, and not one that was made for a single person.
-        widest = max(self.status().invitations, key=lambda each: each.places_left, default=None)
-        return widest.page_link if widest and widest.places_left else ""
-
     def members(self) -> list[MemberStatus]:
         """List the members with what each has contributed. Raises HydraError if the network is not running."""
         self._require_running()

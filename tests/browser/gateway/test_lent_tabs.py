@@ -66,7 +66,7 @@ def test_a_tab_trains_a_whisper_job_and_its_person_is_credited(tmp_path: Path) -
         laptop.set_default_timeout(TRAINING_MS)
         urls: list[str] = []
         laptop.on("request", lambda request: urls.append(request.url))
-        page = join_page(laptop, host.network.page_link(), "Ann")
+        page = join_page(laptop, host.page_link(), "Ann")
         page.on("websocket", lambda socket: urls.append(socket.url))
         with PeopleStore.opened(host.folder.people_file) as book:
             ann = book.named("Ann")

@@ -95,7 +95,7 @@ def test_listeners_and_the_sponsor_decide_what_the_next_job_trains_on(tmp_path: 
         sponsor = Client(member.config, password=PASSWORD, on_event=told.append)
         stack.callback(sponsor.volunteer.stop)
         campaign = sponsor.create_campaign(write_request(tmp_path))
-        link = host.network.page_link().replace("127.0.0.1", LAN_ADDRESS)
+        link = host.page_link().replace("127.0.0.1", LAN_ADDRESS)
 
         with review_page(browser, sponsor) as dashboard:
             speaker = join_page(new_phone(browser), link, "Adaeze")

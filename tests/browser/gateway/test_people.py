@@ -154,14 +154,14 @@ def test_a_person_records_loses_the_storage_and_withdraws_with_the_link(
     host: Hosted, browser: Browser, phone: BrowserContext, microphone: Microphone
 ) -> None:
     before = host.network.people()
-    preview = open_page(phone, f"{host.network.page_link()}&computer=ignored")
+    preview = open_page(phone, f"{host.page_link()}&computer=ignored")
     preview.locator("#join-name").fill("Ada")
     preview.locator("#join").tap()  # without consent
     check_layout(preview, "people-join")
     assert "#" not in preview.url
     assert host.network.people() == before
 
-    page = start(phone, host.network.page_link(), "Ada")
+    page = start(phone, host.page_link(), "Ada")
     shows(page, "#person-state", "Once the organizer has confirmed you")
     link = page.get_by_role("textbox", name="Your personal link").input_value()
     assert link == host.network.person_link("Ada")
@@ -194,7 +194,7 @@ def test_in_firefox_too_the_link_is_enough_to_withdraw(host: Hosted, tmp_path: P
         tab.click(f"//button[normalize-space()='{name}']")
 
     with firefox(tmp_path / "first") as tab:
-        tab.open(host.network.page_link())
+        tab.open(host.page_link())
         tab.type("//*[@id='join-name']", "Fola")
         tab.click("//*[@id='join-consent']")
         press(tab, "Join")
@@ -220,7 +220,7 @@ def test_in_firefox_too_the_link_is_enough_to_withdraw(host: Hosted, tmp_path: P
 
 
 def test_two_people_share_a_phone(host: Hosted, phone: BrowserContext) -> None:
-    link = on_lan(host.network.page_link())
+    link = on_lan(host.page_link())
     page = start(phone, link, "Bola", "northern")
     phone.route(UPLOAD, lambda route: route.fulfill(status=503, body="Busy."))
     add(page, 500)
@@ -259,7 +259,7 @@ def test_two_people_share_a_phone(host: Hosted, phone: BrowserContext) -> None:
 
 
 def test_switching_asks_first_if_the_page_could_not_load_again(host: Hosted, phone: BrowserContext) -> None:
-    page = start(phone, on_lan(host.network.page_link()), "Алёна")
+    page = start(phone, on_lan(host.page_link()), "Алёна")
     page.locator("#prompt .cell").wait_for()
     phone.set_offline(True)
     tap(page, "Switch")
@@ -268,7 +268,7 @@ def test_switching_asks_first_if_the_page_could_not_load_again(host: Hosted, pho
 
 
 def test_a_confirmed_person_can_listen_without_waiting_for_a_review(host: Hosted, phone: BrowserContext) -> None:
-    page = start(phone, on_lan(host.network.page_link()), "Ерлан")
+    page = start(phone, on_lan(host.page_link()), "Ерлан")
     shows(page, "#compute", "The organizer has to confirm you")
     # From here on, no review falls due by itself.
     phone.clock.set_fixed_time(page.evaluate("Date.now()") / 1000)
@@ -278,7 +278,7 @@ def test_a_confirmed_person_can_listen_without_waiting_for_a_review(host: Hosted
 
 
 def test_a_replaced_link_keeps_the_drafts_and_a_removed_person_withdraws(host: Hosted, phone: BrowserContext) -> None:
-    page = start(phone, on_lan(host.network.page_link()), "Dayo")
+    page = start(phone, on_lan(host.page_link()), "Dayo")
     add(page, 800)
     replacement = on_lan(host.network.person_link("Dayo", replace=True))
     enqueue(page)
@@ -302,7 +302,7 @@ def test_a_replaced_link_keeps_the_drafts_and_a_removed_person_withdraws(host: H
 def test_the_page_opens_and_records_offline_and_sends_one_submission_later(
     host: Hosted, phone: BrowserContext, microphone: Microphone
 ) -> None:
-    page = start(phone, host.network.page_link(), "Efe")
+    page = start(phone, host.page_link(), "Efe")
     page.locator("#prompt .cell").wait_for()
     page.evaluate("navigator.serviceWorker.ready.then(() => {})")
     phone.set_offline(True)
@@ -332,7 +332,7 @@ def test_the_page_opens_and_records_offline_and_sends_one_submission_later(
 def test_a_closed_tab_a_lost_answer_and_full_storage_lose_and_repeat_nothing(
     host: Hosted, phone: BrowserContext
 ) -> None:
-    page = start(phone, on_lan(host.network.page_link()), "Gina")
+    page = start(phone, on_lan(host.page_link()), "Gina")
     page.evaluate("() => { IDBObjectStore.prototype.put = () => { throw new DOMException('QuotaExceededError'); }; }")
     sound = {"name": "a", "mimeType": "audio/wav", "buffer": audio.encode(tone(300, 1))}
     page.get_by_label("Pick a recording").set_input_files(sound)
@@ -372,7 +372,7 @@ def test_unsent_recordings_outlast_their_campaign_and_keep_their_sentences(
     host: Hosted, phone: BrowserContext, tmp_path: Path
 ) -> None:
     first = open_campaign(host, tmp_path / "first", SENTENCES[:4], title="Monday")
-    page = join_page(phone, on_lan(host.network.page_link()), "Hauwa")
+    page = join_page(phone, on_lan(host.page_link()), "Hauwa")
     page.get_by_label("Campaign").select_option(label="Monday")
     tap(page, "Continue")
     # The host reports the first as failed, the second is queued, and the third is a draft.
@@ -426,7 +426,7 @@ def test_unsent_recordings_outlast_their_campaign_and_keep_their_sentences(
 
 
 def test_a_page_says_why_it_stops_sending_once_the_last_campaign_closes(host: Hosted, phone: BrowserContext) -> None:
-    page = start(phone, on_lan(host.network.page_link()), "李小龙")
+    page = start(phone, on_lan(host.page_link()), "李小龙")
     offer = page.evaluate("import('/static/request.js').then((module) => module.getJson('/data/campaigns'))")
     page.route(UPLOAD, lambda route: route.abort())
     add(page, 500)
@@ -440,7 +440,7 @@ def test_a_page_says_why_it_stops_sending_once_the_last_campaign_closes(host: Ho
 
 
 def test_what_a_campaign_has_no_room_for_stays_on_the_phone(host: Hosted, phone: BrowserContext) -> None:
-    page = start(phone, on_lan(host.network.page_link()), "Ife")
+    page = start(phone, on_lan(host.page_link()), "Ife")
     sentences = [add(page, hertz) for hertz in (500, 700, 900)]
     uploads: list[Request] = []
     page.on("request", lambda request: uploads.append(request) if UPLOAD.search(request.url) else None)
@@ -458,12 +458,12 @@ def test_what_a_campaign_has_no_room_for_stays_on_the_phone(host: Hosted, phone:
 
 def test_no_form_is_shown_before_its_campaign(host: Hosted, phone: BrowserContext) -> None:
     phone.add_init_script(RECORD_EARLY_FORM)
-    page = start(phone, host.network.page_link(), "Zainab")
+    page = start(phone, host.page_link(), "Zainab")
     assert page.evaluate("shownEarly") == []
 
 
 def test_a_phone_gets_the_new_files_of_its_host(host: Hosted, phone: BrowserContext, tmp_path: Path) -> None:
-    page = start(phone, host.network.page_link(), "Juma")
+    page = start(phone, host.page_link(), "Juma")
     page.evaluate("navigator.serviceWorker.ready.then(() => {})")
     translation = tmp_path / "sw.json"
     translation.write_text(json.dumps({"language": "sw", "direction": "ltr", "words": {"Skip": "Ruka"}}))

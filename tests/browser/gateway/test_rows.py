@@ -72,7 +72,7 @@ def tone(hertz: int, seconds: int = 1) -> audio.Clip:
 def invite(host: Hosted, reference: Path, **options: Any) -> tuple[Campaign, str]:
     """Open a campaign, and return it with the class's link."""
     campaign = host.owner.create_campaign(CampaignRequest(reference=reference, reward=200, **options))
-    return campaign, host.network.page_link()
+    return campaign, host.page_link()
 
 
 def join(phone: BrowserContext, link: str, campaign: Campaign) -> Page:

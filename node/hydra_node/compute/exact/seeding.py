@@ -13,10 +13,10 @@ from typing import Any
 import torch
 from torch import Tensor
 from torch._ops import OpOverload
-from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_map_only
 
 from hydra_node.compute.exact import reference
+from hydra_node.compute.exact.dispatch import EagerDispatchMode
 
 _CHUNK = 1 << 16  # numbers drawn at a time, so that the intermediate results stay in the cache
 _RESOLUTION = 1 << 24
@@ -63,11 +63,7 @@ def _draw(
     return numbers.view(like.shape).to(like.device)
 
 
-class _PortableMode(TorchDispatchMode):  # type: ignore[no-untyped-call]
-    @classmethod
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # the default imports the compiler, which takes seconds
-
+class _PortableMode(EagerDispatchMode):  # type: ignore[no-untyped-call]
     def __torch_dispatch__(
         self, func: OpOverload, types: object, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:

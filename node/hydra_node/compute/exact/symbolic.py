@@ -18,11 +18,11 @@ from torch._decomp import decomposition_table
 from torch._ops import OpOverload
 from torch.nn import functional
 from torch.utils._mode_utils import no_dispatch
-from torch.utils._python_dispatch import TorchDispatchMode
 
 from hydra_node.compute.exact import backends
 from hydra_node.compute.exact.attention import chunked_attention
 from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value, ValueKind
+from hydra_node.compute.exact.dispatch import EagerDispatchMode
 from hydra_node.compute.exact.graph import Array, Shape, contiguous_strides
 from hydra_node.compute.exact.lowering import FACTORIES, OPERATORS, VIEWS
 from hydra_node.compute.exact.lowering.indexing import write_rows
@@ -197,7 +197,7 @@ class Symbolic(Tensor):
         return np.array(self.tolist())
 
 
-class Recorder(TorchDispatchMode):
+class Recorder(EagerDispatchMode):
     """A torch dispatch mode that records a model as a graph: inside it, every ATen operator of this thread adds nodes.
 
     Args:
@@ -212,10 +212,6 @@ class Recorder(TorchDispatchMode):
         self._names = {_identity(tensor): name for name, tensor in state.items()}
         self._trained = {name: _addresses(tensor) for name, tensor in state.items() if tensor.requires_grad}
         self._operators = OPERATORS | random.operators()
-
-    @classmethod
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # the default imports the compiler, which takes seconds
 
     def input(self, name: str, like: Tensor) -> Tensor:
         """Declare an input of the graph with the shape and type of `like`, and return its traced tensor."""

@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor
 from torch._ops import OpOverload
-from torch.utils._python_dispatch import TorchDispatchMode
 
 from hydra_node.compute.exact import backends, tracing
 from hydra_node.compute.exact.builder import Builder, Value
+from hydra_node.compute.exact.dispatch import EagerDispatchMode
 from hydra_node.compute.exact.graph import Array, Node, Operator, Shape
 from hydra_node.compute.exact.lowering.randomness import KeyedRandom
 from hydra_node.compute.exact.reference import ReferenceExecutor
@@ -58,16 +58,12 @@ def graph_precision(draws: Draws | None, noise: float = 0.0) -> Iterator[None]:
             yield
 
 
-class _Control(TorchDispatchMode):
+class _Control(EagerDispatchMode):
     def __init__(self, draws: Draws | None, noise: float) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
         self._draws = draws
         self._noise = noise
         self._generator = torch.Generator().manual_seed(0)
-
-    @classmethod
-    def _should_skip_dynamo(cls) -> bool:
-        return False  # the default imports the compiler, which takes seconds
 
     def __torch_dispatch__(
         self, func: OpOverload, types: object, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
