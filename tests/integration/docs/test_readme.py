@@ -27,14 +27,14 @@ README = ROOT / "README.md"
 BLOCKS = [[line.partition(" #")[0].strip() for line in block] for block in blocks_in(README)]
 # A further block fails here, until a test runs it.
 SET_UP, HOST, JOIN, TRAIN_TOGETHER, COLLECT, FINISH, TRAIN_LOCALLY = BLOCKS
-INSTALL = "uv tool install --compile-bytecode git+URL"
+INSTALLATIONS = (HOST[0], JOIN[0])
 NOT_RUN = {
     "git clone URL hydra && cd hydra",
     # These are parts of `make verify`.
     "make demo",
     "make test",
-    # tests/toolchain/test_base_install.py covers the base installation.
-    INSTALL,
+    # These download everything again. tests/toolchain/test_base_install.py installs the base.
+    *INSTALLATIONS,
 }
 ACTIVATE = ". .venv/bin/activate"
 BASE_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
@@ -47,7 +47,7 @@ Texts = dict[str, list[str]]
 
 @dataclass
 class Terminal:
-    """A reader's shell in an installed `checkout`. Hydra is on its path only after the activation."""
+    """A reader's shell in an installed `checkout`. Hydra is on its path only after an installation."""
 
     checkout: Path
     _prelude: list[str] = field(default_factory=list)
@@ -63,7 +63,7 @@ class Terminal:
         environment |= {"OMP_NUM_THREADS": "1", "HYDRA_THREADS": "1", "HYDRA_BUSY_LIMIT": "1"}
         printed = ""
         for command in commands:
-            if command == INSTALL:  # which would put Hydra on the path
+            if command in INSTALLATIONS:  # which would put Hydra on the path
                 self._prelude.append(ACTIVATE)
             if command in NOT_RUN:
                 continue
@@ -80,8 +80,6 @@ class Terminal:
             print(f"$ {command}\n{done.stdout}")  # pytest shows this only if the test failed
             assert done.returncode == 0, command
             printed += done.stdout
-            if command == ACTIVATE:
-                self._prelude.append(command)
         return printed
 
 
@@ -131,6 +129,11 @@ def test_no_command_goes_untested() -> None:
     printed = {command for block in BLOCKS for command in block}
     assert set(SET_UP) <= NOT_RUN <= printed
     assert README.read_text(encoding="utf-8").count("```") == 2 * len(BLOCKS), "a block is not marked as bash"
+
+
+def test_the_installations_are_those_of_the_guide() -> None:
+    guide = [command for block in blocks_in(ROOT / "docs/how-to/install.md") for command in block]
+    assert all(command.startswith("uv tool install") and command in guide for command in INSTALLATIONS)
 
 
 def test_a_first_model_takes_three_commands() -> None:

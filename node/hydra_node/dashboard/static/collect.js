@@ -76,7 +76,7 @@ export function campaignActions({ number, is_open: isOpen, can_review: canReview
 
 /** Create the tables of what each person and each group has given. Those who share a code are a group too. */
 export function contributionTables({ has_recordings: hasRecordings, people, groups }, everybody) {
-  if (people.length === 0) return panel("By person", hint("Nothing has come yet. It appears here as it arrives."));
+  if (people.length === 0) return panel("By person", hint("What people give appears here once it is checked."));
   const codes = new Map(everybody.map((each) => [each.name, each.invitation]));
   const byCode = Map.groupBy(people, (each) => codes.get(each.name));
   byCode.delete(undefined); // members who gave from a computer

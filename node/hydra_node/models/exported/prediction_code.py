@@ -13,12 +13,14 @@ from hydra_node.models.exported.baseline_model import BASELINE_FILE, MAX_NGRAM_C
 from hydra_node.models.recipe import NetworkRecipe, PromptFormat, Task, TransformersRecipe
 
 _LOAD_TEXT_MODEL = """\
+# pip install torch transformers
 from transformers import {auto_class}, AutoTokenizer
 
 tokenizer = AutoTokenizer.from_pretrained(".")
 model = {auto_class}.from_pretrained(".")
 """
 _LOAD_IMAGE_MODEL = """\
+# pip install pillow torch transformers
 import numpy as np
 from PIL import Image, ImageOps
 from transformers import AutoImageProcessor, {auto_class}
@@ -27,6 +29,7 @@ processor = AutoImageProcessor.from_pretrained(".", backend="pil")
 model = {auto_class}.from_pretrained(".")
 """
 _LOAD_SPEECH_MODEL = """\
+# pip install av torch transformers
 from transformers import {auto_class}, AutoProcessor, logging
 
 logging.set_verbosity_error()  # Whisper's `generate` warns of its own use of a deprecated argument

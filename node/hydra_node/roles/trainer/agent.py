@@ -370,7 +370,7 @@ class Trainer:
             await monitor.until(lambda: session.awaits_seat)
             had_seat = self._client.address in monitor.enrollment.seated_in
             if had_seat:
-                text = "validators found this trainer idle; earlier work is still paid, and it waits for a place again"
+                text = "this computer was offline or too slow to respond; earlier work is paid, and it awaits a place"
             else:
                 text = "waiting for a place" + self._client.about_money(", with no stake locked")
             self._report(Notice(f"job {job_id}: {text} ({occupancy_of(self._client, job_id)})", Topic.AWAITING_SEAT))

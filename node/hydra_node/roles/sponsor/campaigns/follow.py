@@ -231,7 +231,7 @@ def _without_withdrawn(
 def _failure(client: ChainClient, campaign: int, reason: str) -> CampaignFailedError:
     ended = client.history.latest(JobEnded, job_id=campaign)
     if ended is None:
-        remedy = f"retry when items have come, or wait for its end: {client.command(f'job wait {campaign}')}"
+        remedy = "try again later: an item counts once it has been checked, usually a minute after it has come"
         return CampaignFailedError(f"campaign {campaign} has no dataset yet: {reason} so far", remedy=remedy)
     refunded = client.currency.format(ended.refund)
     return CampaignFailedError(
