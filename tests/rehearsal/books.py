@@ -50,8 +50,8 @@ def check_nothing_was_paid_twice(client: ChainClient, jobs: int) -> None:
     assert len(validators) == len(set(validators))
     commitments = find(events.Committed)
     assert len(commitments) == len({(committed.job_id, committed.contributor) for committed in commitments})
-    for committed in commitments:
-        assert find(events.BondSettled, submission_id=committed.submission_id, returned=True)
+    # A campaign for invited people has no bonds. `check_balance` finds any other bond that has not been settled.
+    assert all(settled.returned for settled in find(events.BondSettled))
 
 
 def loss_of_the_cheat(client: ChainClient, cheat: str) -> int:

@@ -307,7 +307,8 @@ class HostedRehearsal(Rehearsal):
 
     async def check_status(self, last_job: int) -> None:
         status = await self.friends.run(HOST, self.printed("hydra-node host status"))
-        assert "a member has connected" in status["hosting"]["reachable_from"]
+        assert f"https://{self.friends.public_ip(HOST)}" in status["hosting"]["reachable_from"]
+        assert not any("proxy" in problem for problem in status["hosting"]["problems"])
         members = {each["name"]: each for each in status["members"]["items"]}
         recordings = len(speakers.VOICES) * speakers.CLIPS_EACH
         assert members["page"]["items"] == TYPED_ROWS + recordings, members["page"]
