@@ -310,12 +310,13 @@ class HostedRehearsal(Rehearsal):
         assert f"https://{self.friends.public_ip(HOST)}" in status["hosting"]["reachable_from"]
         assert not any("proxy" in problem for problem in status["hosting"]["problems"])
         members = {each["name"]: each for each in status["members"]["items"]}
-        recordings = len(speakers.VOICES) * speakers.CLIPS_EACH
-        assert members["page"]["items"] == TYPED_ROWS + recordings, members["page"]
         for machine in self.TRAINERS:
             member, wallet = members[machine.name], self.friends.address(machine)
             earned = sum(books.paid(self.client, job, wallet) for job in range(CAMPAIGN, last_job + 1))
             assert (member["state"], int(member["earned_wei"])) == ("ready", earned), member
+        people = await self.friends.run(HOST, self.printed("hydra-node people list"))
+        given = {each["name"]: each["items"] for each in people["people"]["items"]}
+        assert given == {"Phone": TYPED_ROWS} | dict.fromkeys(speakers.VOICES, speakers.CLIPS_EACH)
 
     def keeper(self) -> tuple[Machine, Path]:
         (node,) = self.host_folder.path.glob("validator/nodes/validator/host-*")
