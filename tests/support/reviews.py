@@ -1,5 +1,6 @@
 """Campaigns in a data directory, made without a chain, and a moderation model that needs no download."""
 
+import functools
 import io
 import json
 from collections import Counter
@@ -57,6 +58,14 @@ def account(number: int) -> str:
     return f"0x{number:040}"
 
 
+@functools.lru_cache(maxsize=4)
+def _read_items(source: Path, _modified_at: int) -> tuple[RowView, tuple[items.Item, ...]]:
+    """Decode a table once, since many tests deliver the same recordings."""
+    with open_table(source, ReadOptions(), lambda _: None) as table:
+        view = RowView(infer_columns(table))
+        return view, tuple(to_items(table, view.columns))
+
+
 def deliver(
     ledger: ReviewLedger,
     source: Path,
@@ -71,9 +80,8 @@ def deliver(
 
     The submissions are checked and stored, and also scored unless the campaign `is_open`. Their events go to `history`.
     """
-    with open_table(source, ReadOptions(), lambda _: None) as table:
-        view = RowView(infer_columns(table))
-        remaining = iter(to_items(table, view.columns))
+    view, all_items = _read_items(source, source.stat().st_mtime_ns)
+    remaining = iter(all_items)
     delivery = Delivery(campaign, sponsor, str(source.parent / "node"), view.columns, prompted)
     store = BlockStore(source.parent / "node" / "store")
     history = history or FakeHistory()
