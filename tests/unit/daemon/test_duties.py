@@ -32,6 +32,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> MagicMock:
     monkeypatch.setattr(lifecycle, "job_state", lambda *_: SimpleNamespace(ended_at=1, kind=Kind.CAMPAIGN))
     client = MagicMock(deployment=SimpleNamespace(chain_id=1337, fingerprint="f"))
     client.poller = fast_poller(client.history.refresh)
+    client.history.rollbacks = []
     client.history.job_ids = lambda kind, **_: [7] if kind == JobOpened else []
     return client
 

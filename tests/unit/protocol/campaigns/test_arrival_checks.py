@@ -1,6 +1,5 @@
 """A dishonest validator can give false advice, but cannot keep a sponsor from the checks of the others."""
 
-import asyncio
 from typing import Any
 from unittest.mock import Mock
 
@@ -46,10 +45,12 @@ async def test_a_hostile_answer_is_ignored(payload: bytes) -> None:
 
 
 async def test_a_validator_that_trickles_its_checks_loses_its_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = Mock(return_value=0.0)
+
     async def dishonest(submission: int) -> bytes:
-        await asyncio.sleep(0.02)
+        clock.return_value += 0.4 * arrival_checks.TURN_SECONDS
         return answer(submission, "slow")
 
-    monkeypatch.setattr(arrival_checks, "TURN_SECONDS", 0.05, raising=False)
+    monkeypatch.setattr(arrival_checks, "time", Mock(monotonic=clock))
     found = await fetch(dishonest, count=10)
     assert len(found) == 10 and sum(check.items[0].reason == "slow" for check in found) <= 3

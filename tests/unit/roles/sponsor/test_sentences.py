@@ -25,7 +25,7 @@ GIGABYTE = 10**9
 
 def post(file: Path, text: str, *, details: bool = False) -> tuple[Prompts, str]:
     """Return the prompts of a file, and what the sponsor is told."""
-    file.write_text(text, encoding="utf-8")
+    file.write_text(text, encoding="utf-8", newline="")
     notes: list[str] = []
     session: Any = SimpleNamespace(note=notes.append)
     prompts = open_prompts(session, str(file), ReadOptions(), SPEECH_VIEW, (), details=details)

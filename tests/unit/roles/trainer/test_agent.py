@@ -195,7 +195,8 @@ async def test_a_second_interruption_skips_the_handover_with_a_warning(
     monkeypatch.setattr(TrainingSession, "hand_over", hand_over)
     monkeypatch.setattr(JobFinder, "next_job", AsyncMock())
     monkeypatch.setattr(agent, "Trainer", lambda *_: make_trainer(monkeypatch, options, events))
-    async with in_background(agent.train(MagicMock(), MagicMock(), options, MagicMock())) as (running,):
+    client = MagicMock(history=MagicMock(rollbacks=[]))
+    async with in_background(agent.train(MagicMock(), client, options, MagicMock())) as (running,):
         await events.get()
     assert running.cancelled()
     assert [events.get_nowait()[0] for _ in range(events.qsize())] == ["left", "handover_failed", "interrupted"]
