@@ -27,7 +27,7 @@ from tests.unit.daemon.test_sharing import eventually
 @pytest.fixture
 def client(monkeypatch: pytest.MonkeyPatch) -> MagicMock:
     """A devnet on which the wallet has sponsored campaign 7, which has ended."""
-    monkeypatch.setattr(module, "TICK_SECONDS", 0.01)
+    monkeypatch.setattr(module, "TICK_SECONDS", 0.04)  # on Windows, a timeout below 16 ms expires at once
     monkeypatch.setattr(module, "chain_name", lambda _rpc: "devnet")
     monkeypatch.setattr(lifecycle, "job_state", lambda *_: SimpleNamespace(ended_at=1, kind=Kind.CAMPAIGN))
     client = MagicMock(deployment=SimpleNamespace(chain_id=1337, fingerprint="f"))
