@@ -72,7 +72,8 @@ class EvmChain:
         self.head = chain.get_canonical_head()
         self._database = database
         self._chain = chain
-        self._cached_block = lru_cache(4096)(self._read_block)
+        # Clients poll only the latest blocks. A larger cache would make a host's memory grow from job to job.
+        self._cached_block = lru_cache(64)(self._read_block)
 
     @classmethod
     def open(

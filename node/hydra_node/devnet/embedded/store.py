@@ -10,11 +10,11 @@ from eth.db.backends.base import BaseDB
 from hydra_node.errors import HydraError
 from hydra_node.system.filesystem import private_directory
 
+# SQLite keeps its small default cache. A large one would fill with history, which the operating system caches anyway.
 _SETUP = """
 PRAGMA locking_mode = EXCLUSIVE;
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
-PRAGMA cache_size = -65536;
 CREATE TABLE IF NOT EXISTS entry (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS used_block (number INTEGER PRIMARY KEY);
 """
