@@ -27,13 +27,13 @@ from enum import StrEnum, auto
 from pathlib import Path
 
 import transformers
-from huggingface_hub import snapshot_download
 
 from benchmarks.recognizer import note, train_with_hydra
 from benchmarks.support import result
 from benchmarks.support.weekend import new_weekend
 from harness import recognizers
 from harness.error_rates import character_error, word_error
+from hydra_node.models.huggingface import base_model
 from hydra_node.models.recipe import SPEECH_MODEL
 
 MODE = result.Mode.PAID
@@ -104,7 +104,7 @@ def main() -> None:
     options = parser.parse_args()
     MODE.announce()
     transformers.logging.set_verbosity_error()
-    snapshot_download(SPEECH_MODEL, allow_patterns=["*.json", "*.txt", "*.safetensors"])  # the homes have no internet
+    base_model.locate(SPEECH_MODEL, print)  # the homes have no internet
     rows = []
     with contextlib.ExitStack() as stack:
         scratch = Path(options.keep or stack.enter_context(tempfile.TemporaryDirectory())).absolute()

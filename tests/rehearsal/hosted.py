@@ -20,7 +20,6 @@ from pathlib import Path
 
 import pyarrow.parquet
 from eth_utils.address import to_checksum_address
-from huggingface_hub import snapshot_download
 from sklearn.datasets import load_breast_cancer
 
 from examples.demo.cluster import with_keys
@@ -36,6 +35,7 @@ from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.hosting import treasury
 from hydra_node.hosting.folder import HostFolder, HostOptions
 from hydra_node.hosting.members import MemberBook
+from hydra_node.models.huggingface import base_model
 from hydra_node.models.recipe import SPEECH_MODEL
 from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.system import filesystem
@@ -77,8 +77,8 @@ CUT_OFF_SECONDS = 50
 
 @contextlib.contextmanager
 def rehearsal(folder: Path, chromium: str) -> Iterator[Rehearsal]:
-    # The validator checks recordings with this model, and cannot reach the hub from the emulation.
-    snapshot_download(SPEECH_MODEL, allow_patterns=["*.json", "*.txt", "*.safetensors"])
+    # The speech campaign needs this model, and the emulated machines cannot reach the hub.
+    base_model.locate(SPEECH_MODEL, print)
     with connected(folder, (*COMPUTERS, PHONE, SPEAKERS), ROUND_TRIP_SECONDS) as friends:
         yield HostedRehearsal(friends, chromium)
 
