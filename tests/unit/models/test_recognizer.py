@@ -36,6 +36,14 @@ def test_sentences_are_parted_at_their_pauses_and_long_silences_are_dropped(nois
     assert spoken_seconds(pieces) == sentences and max(map(len, pieces)) < 6 * RATE
 
 
+def test_single_words_are_cut_no_longer_than_the_clips_of_the_training():
+    lengths = {"usual_seconds": 0.5, "longest_seconds": 1.0, "tokens_per_second": 10.0}
+    recording = np.concatenate([each for _ in range(5) for each in (pause(1), speech(0.6))])
+    pieces = split_at_pauses(recording, lengths)
+    assert spoken_seconds(pieces) == [0.6] * 5
+    assert max(map(len, pieces)) <= lengths["longest_seconds"] * RATE
+
+
 @pytest.mark.parametrize("pace", [5, 25])
 def test_speech_without_any_pause_still_fits_the_window_and_the_decoder(pace):
     pieces = split_at_pauses(speech(100), LENGTHS | {"longest_seconds": 30.0, "tokens_per_second": 1.25 * pace})

@@ -47,6 +47,8 @@ def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
     is_speech = decibels > max(-90, np.clip(quiet + 8, loud - 45, loud - 10))
     # Averaged over 0.8 s, the sound is quietest in the middle of the longest pause.
     loudness = np.convolve(np.pad(decibels, 40, "edge"), np.hanning(81), "valid")
+    # Frames of pause that are kept around a piece. A model of single words has never heard 0.4 s of it on each side.
+    margin = min(40, round(20 * lengths["usual_seconds"]))
 
     pieces = []
     pending = [(0, len(frames))]
@@ -64,7 +66,7 @@ def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
                 pending += [(cut, end), (start, cut)]
                 wanted_frames = 100 * lengths["usual_seconds"]
                 continue
-        pieces.append(sound[max(start, first - 40) * FRAME : min(end, last + 40) * FRAME])
+        pieces.append(sound[max(start, first - margin) * FRAME : min(end, last + margin) * FRAME])
     return pieces
 
 
