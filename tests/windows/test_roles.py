@@ -76,8 +76,10 @@ def test_a_trainer_does_not_grow_from_job_to_job(linux: Path, join: Join, tmp_pa
         check_growth(sponsor, [trainer], tmp_path)
 
 
-def test_a_sponsor_creates_verifies_and_exports_a_job(join: Join, tmp_path: Path) -> None:
+def test_a_sponsor_creates_verifies_and_exports_a_job(linux: Path, join: Join, tmp_path: Path) -> None:
     sponsor = join("python")
+    allowed = run_in(linux, "host", "allow", Client(Config.load(home=sponsor.home)).address)
+    assert allowed.returncode == 0, allowed.stderr
     data = on_windows(save(tmp_path / "digits.npz", 0, 400))
     sponsor.run(*JOB, "--data", data, "--steps", "20", "--min-trainers", "1")  # a background node serves the data
     sponsor.run("job", "wait", "1")
