@@ -18,7 +18,7 @@ from hydra_node.errors import HydraError
 from hydra_node.hosting import server
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.p2p import tasks
-from hydra_node.system import filesystem, processes, supervisor
+from hydra_node.system import allocator, filesystem, processes, supervisor
 
 RETRY_SECONDS = 10.0
 SWITCH_SECONDS = 0.001
@@ -47,6 +47,7 @@ def main() -> None:
     logging.getLogger("hydra_node").setLevel(logging.INFO)
     processes.disable_imports_from_cwd()
     processes.allow_many_open_files()
+    allocator.retain_freed_memory()  # otherwise each thread's own heap grows to the largest request that it has served
     sys.setswitchinterval(SWITCH_SECONDS)
     with only_one:
         tasks.run(_run_until_stopped(folder))

@@ -21,7 +21,7 @@ from hydra_node.hosting import forwarding, reach, treasury
 from hydra_node.hosting.certificate import ensure_certificate
 from hydra_node.hosting.folder import LOOPBACK, HostFolder
 from hydra_node.hosting.members import MemberBook
-from hydra_node.system import logs, processes
+from hydra_node.system import allocator, logs, processes
 from hydra_node.system.routes import mdns
 
 STAKE = 1_000_000
@@ -57,6 +57,7 @@ def main() -> None:
     """Serve the web page of the hosted network whose folder is the first argument, until asked to stop."""
     folder = HostFolder(Path(sys.argv[1]))
     logs.configure("warning", sys.stderr)
+    allocator.retain_freed_memory()  # so that the server's threads share one heap
     processes.on_stop_request(signal.default_int_handler)
     try:
         with contextlib.suppress(KeyboardInterrupt, CancelledError), PeopleStore.opened(folder.people_file) as book:

@@ -17,6 +17,7 @@ from eth.vm.forks.prague import PragueVM
 from eth_typing import Address, BlockNumber, Hash32
 from eth_utils.crypto import keccak
 from eth_utils.exceptions import ValidationError
+from trie import HexaryTrie
 
 from hydra_node.devnet.chains import GAS_LIMIT
 from hydra_node.devnet.embedded.store import ChainDatabase, DatabaseUnusableError
@@ -184,6 +185,8 @@ class EvmChain:
         self._database.commit()
         # This comes last, so that no client sees a block that a crash could still undo.
         self.head = block.header
+        # The library's cache is keyed by trie, and each block has new ones. It would keep megabytes of old states.
+        HexaryTrie._cached_create_node_to_db_mapping.cache_clear()
         return tried
 
     def _read_block(self, number: int) -> SealedBlock:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ from eth.vm.forks.prague import PragueVM
 from eth_account import Account
 from eth_account.signers.local import LocalAccount
 from eth_typing import Address
+from trie import HexaryTrie
 
 from hydra_node.devnet.embedded import api
 from hydra_node.devnet.embedded.evm import EvmChain
@@ -236,3 +238,14 @@ def test_uncommitted_writes_are_lost_together(tmp_path: Path) -> None:
     store.close()
     store = ChainDatabase.open(tmp_path)
     assert b"kept" in store and b"new" not in store
+
+
+def test_a_mined_block_leaves_no_state_in_memory(chain: EvmChain, alice: LocalAccount) -> None:
+    def tries_in_memory() -> int:
+        gc.collect()
+        return sum(type(each) is HexaryTrie for each in gc.get_objects())
+
+    before = tries_in_memory()
+    for nonce in range(10):
+        assert chain.build([signed(chain, alice, nonce)], START + nonce + 1, budget=10)
+    assert tries_in_memory() <= before
