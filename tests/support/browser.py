@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Coroutine, Iterator
 from typing import Any, TypeVar
 
 import pytest
-from playwright.sync_api import Page
+from playwright.sync_api import Page, expect
 
 from harness.browser_engine import Brand
 from hydra_node.datasets.items import pack
@@ -34,6 +34,9 @@ START_SECONDS = 60.0
 T = TypeVar("T")
 
 VIEW = array_view((8, 8), classes=10, scale=16.0)
+
+# A page's own timeout does not apply to `expect`, whose default of 5 s would test the machine's speed.
+expect.set_options(timeout=1000 * START_SECONDS)
 
 
 class Background:
