@@ -111,6 +111,8 @@ def configure_decoding(model: Any, language: str | None, tokens: Set[int] | None
     # first one allowed, it transcribes one whole window after another, and skips nothing.
     first_timestamp = settings["no_timestamps_token_id"] + 1
     settings["suppress_tokens"] = sorted(set(range(model.config.vocab_size)) - allowed - {first_timestamp})
+    # After two timestamps in a row, transformers goes back to the time that they name, and would never finish.
+    settings["bad_words_ids"] = [[first_timestamp, first_timestamp]]
     settings["begin_suppress_tokens"] = []  # Whisper's has the lone space, with which some scripts' words begin
     model.generation_config = transformers.GenerationConfig(**settings)
     model.config.forced_decoder_ids = model.config.suppress_tokens = model.config.begin_suppress_tokens = None

@@ -7,6 +7,7 @@ from collections import Counter
 
 import numpy as np
 import pytest
+import torch
 import transformers
 
 from hydra_node import Client, Config, JobRequest, TrainingOptions
@@ -16,7 +17,7 @@ from hydra_node.errors import HydraError
 from hydra_node.evaluation import outcome_text
 from hydra_node.evaluation.predictions import predict
 from hydra_node.models.exported.prediction_code import describe_usage
-from hydra_node.models.huggingface.tasks.whisper import allow_all_tokens
+from hydra_node.models.huggingface.tasks.whisper import allow_all_tokens, configure_decoding
 from hydra_node.roles.sponsor.jobs import plan
 from tests.support.recordings import recording, tone
 from tests.support.training.pretrained import save_model
@@ -129,3 +130,21 @@ def test_a_job_on_speech_needs_no_model_and_its_errors_are_reported_by_speaker(w
     client.train_locally(request, root / "out")
     card = outcome_text.format_for_card(client.evaluate(root / "out", test=root / "b.json")[0])
     assert re.search(r"\| character error \|.*\| word error \|.*\| speaker=bo \| 1 \| [\d.]+% ", card, re.DOTALL)
+
+
+@pytest.mark.parametrize("frames", [3000, 7000])  # of 10 ms: one window, and more
+def test_a_model_that_keeps_writing_a_timestamp_still_finishes(tmp_path, frames):
+    model = transformers.WhisperForConditionalGeneration.from_pretrained(save_model("whisper", tmp_path / "model"))
+    configure_decoding(model, "en", tokens=None)
+    preference = torch.zeros(model.config.vocab_size)
+    preference[model.generation_config.no_timestamps_token_id + 1] = 100
+    model.proj_out.register_forward_hook(lambda _module, _inputs, logits: logits + preference)
+    positions = []
+
+    def note_position(progress: torch.Tensor) -> None:
+        position = int(progress[0, 0])
+        assert position not in positions, "transformers starts the same window again, and would do so forever"
+        positions.append(position)
+
+    model.generate(torch.zeros(1, model.config.num_mel_bins, frames), max_length=12, monitor_progress=note_position)
+    assert positions == list(range(0, frames, 3000))
