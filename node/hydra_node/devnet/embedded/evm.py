@@ -17,7 +17,7 @@ from eth.vm.forks.prague import PragueVM
 from eth_typing import Address, BlockNumber, Hash32
 from eth_utils.crypto import keccak
 from eth_utils.exceptions import ValidationError
-from trie import HexaryTrie
+from trie.hexary import HexaryTrie
 
 from hydra_node.devnet.chains import GAS_LIMIT
 from hydra_node.devnet.embedded.store import ChainDatabase, DatabaseUnusableError

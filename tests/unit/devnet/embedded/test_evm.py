@@ -12,7 +12,7 @@ from eth.vm.forks.prague import PragueVM
 from eth_account import Account
 from eth_account.signers.local import LocalAccount
 from eth_typing import Address
-from trie import HexaryTrie
+from trie.hexary import HexaryTrie
 
 from hydra_node.devnet.embedded import api
 from hydra_node.devnet.embedded.evm import EvmChain
