@@ -34,7 +34,7 @@ TESTS := tests/toolchain tests/attacks tests/faults tests/browser tests/integrat
 WHOLE_RUNS := $(addprefix tests/unit/,validator/scoring validator/audit validator/test_simulated_jobs.py \
 	allreduce/test_simulator.py allreduce/replication/test_learner.py allreduce/replication/test_saturated_links.py \
 	allreduce/replication/test_state_transfer.py batching/test_packing.py models/test_memory_plan.py \
-	protocol/campaigns/test_kinds.py)
+	allreduce/test_leaving.py allreduce/replication/test_roster.py protocol/campaigns/test_kinds.py)
 SOURCES := node validator tests benchmarks harness examples scripts
 LINT := style layers types javascript size
 # The longest part of the gate starts first.
