@@ -14,7 +14,7 @@ import tokenize
 from collections import Counter
 from pathlib import Path
 
-CEILING = 78_194
+CEILING = 78_190
 """The lines of code of release 0.6.0. Raising the ceiling takes a record like decision 0208."""
 ROOT = Path(__file__).resolve().parents[1]
 COUNTED_FOLDERS = ("node", "validator")

@@ -1,7 +1,5 @@
 """`Dataset`, the object with which Python code refers to a dataset in IPFS, and downloads it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 

@@ -13,8 +13,6 @@ Example:
     ...     gradient = model.gradient(samples.draw_first(spec, 32))
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Mapping, Sequence

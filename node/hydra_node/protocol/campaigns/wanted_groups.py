@@ -4,8 +4,6 @@ A group consists of the items that meet all of its conditions on their class or 
 besides the item, so all validators find the same members.
 """
 
-from __future__ import annotations
-
 import csv
 import operator
 import re

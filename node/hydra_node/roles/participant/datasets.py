@@ -3,8 +3,6 @@
 A dataset is named by its CID, the hash of its content.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
