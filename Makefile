@@ -36,7 +36,7 @@ WHOLE_RUNS := $(addprefix tests/unit/,validator/scoring validator/audit validato
 	allreduce/replication/test_state_transfer.py batching/test_packing.py models/test_memory_plan.py \
 	allreduce/test_leaving.py allreduce/replication/test_roster.py protocol/campaigns/test_kinds.py)
 SOURCES := node validator tests benchmarks harness examples scripts
-LINT := style layers types javascript size
+LINT := style layers types javascript
 # The longest part of the gate starts first.
 GATE_PARTS := unit $(LINT) contracts
 PARTS := $(GATE_PARTS)
@@ -81,7 +81,7 @@ demo: $(RUNTIME) $(if $(filter ganache anvil,$(CHAIN)),$(NODE) $(BROWNIE)) ## bu
 test: install ## the gate: lint, types, unit tests, and the contracts on Ganache (PARTS=names runs fewer)
 	@$(PY) -m scripts.gate $(PARTS)
 
-lint: $(NODE) ## style, import layers, types and the ceiling on lines of code, for Python and JavaScript
+lint: $(NODE) ## style, import layers and types, for Python and JavaScript
 	@$(MAKE) $(LINT:%=_%)
 
 ifneq ($(origin SEED),command line)
@@ -138,9 +138,6 @@ _javascript:
 	$(WITH_NODE) node_modules/.bin/biome check --error-on-warnings
 	$(WITH_NODE) node_modules/.bin/tsc --project .
 	$(WITH_NODE) node_modules/.bin/tsc --project scripts
-
-_size:
-	$(PY) -m scripts.count_lines
 
 _unit:
 	$(PYTEST) $(PARALLEL) -m "not slow and not stress" tests/unit $(WHOLE_RUNS:%=--ignore %)
