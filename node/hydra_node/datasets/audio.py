@@ -86,7 +86,7 @@ def decode(data: bytes | BinaryIO, part: Excerpt | None = None) -> Clip:
 
     file = io.BytesIO(data) if isinstance(data, bytes) else data
     try:
-        container = av.open(file, "r", container_options=_RESTRICTIONS, metadata_errors="ignore")
+        container = av.open(file, "r", container_options=_RESTRICTIONS)
     except (av.FFmpegError, OSError, ValueError, OverflowError) as error:
         raise InvalidDataError("not a supported audio file", remedy=f"convert it to {FORMATS}") from error
     try:

@@ -2,6 +2,7 @@
 
 import io
 import random
+import struct
 import wave
 from contextlib import suppress
 
@@ -56,6 +57,13 @@ def test_a_part_of_a_long_file_is_cut_where_it_is_meant(name):
 
 def test_a_part_may_be_as_long_as_a_clip():
     assert len(audio.decode(audio.encode(tone(seconds=33)), audio.Excerpt(2.2, 32.2))) == audio.MAX_SAMPLES
+
+
+def test_tags_in_latin_1_do_not_keep_a_recording_from_being_read():
+    plain = audio.encode(tone())
+    tags = b"LIST" + struct.pack("<I", 18) + b"INFOINAM" + struct.pack("<I", 6) + "Café\0\0".encode("latin-1")
+    tagged = b"RIFF" + struct.pack("<I", len(plain) + len(tags) - 8) + plain[8:36] + tags + plain[36:]
+    assert np.array_equal(audio.decode(tagged), tone())
 
 
 def test_a_voice_note_in_amr_is_decoded():
