@@ -5,6 +5,7 @@ it reads texts beyond the job's limit, and discards a photo's transparency. Peop
 fixed pieces, and no text from the job's sponsor enters it.
 """
 
+import re
 from importlib import resources
 
 from hydra_node.datasets.columns import with_role
@@ -12,6 +13,7 @@ from hydra_node.datasets.exporting.card import escape_markdown
 from hydra_node.models.exported.baseline_model import BASELINE_FILE, MAX_NGRAM_CHARACTERS, NGRAM_LENGTHS, BaselineMethod
 from hydra_node.models.recipe import NetworkRecipe, PromptFormat, Task, TransformersRecipe
 
+_SHARED_IMPORT = re.compile(r"^from hydra_node\.datasets\.(\w+) import .+\n", re.MULTILINE)
 _LOAD_TEXT_MODEL = """\
 # pip install torch transformers
 from transformers import {auto_class}, AutoTokenizer
@@ -162,11 +164,11 @@ def describe_usage(recipe: TransformersRecipe) -> str:
     return "\n".join(filter(None, (_introduction(recipe), code, faster)))
 
 
-def _copy_of(module: str) -> str:
-    """Return the code of a `module` of this package that imports nothing from Hydra, without its docstring."""
-    source = resources.files("hydra_node.models.exported").joinpath(f"{module}.py").read_text(encoding="utf-8")
+def _copy_of(module: str, package: str = "hydra_node.models.exported") -> str:
+    """Return a module's code without its docstring. An import from `hydra_node.datasets` becomes that module's code."""
+    source = resources.files(package).joinpath(f"{module}.py").read_text(encoding="utf-8")
     _, _, code = source.split('"""', 2)
-    return code
+    return _SHARED_IMPORT.sub(lambda found: _copy_of(found[1], "hydra_node.datasets"), code)
 
 
 def _introduction(recipe: TransformersRecipe) -> str:
@@ -181,6 +183,8 @@ def _introduction(recipe: TransformersRecipe) -> str:
     for column in with_role(recipe.columns, "system"):
         form = "as a system message" if recipe.prompt_format is PromptFormat.CHAT else "followed by an empty line"
         text += f" The column {escape_markdown(repr(column.name))} comes first, {form}."
+    if with_role(recipe.columns, "tools"):
+        text += " To offer tools, pass their schemas to `apply_chat_template` as `tools`."
     return text
 
 
