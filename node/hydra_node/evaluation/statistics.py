@@ -11,6 +11,7 @@ from scipy import stats
 
 from hydra_node.evaluation.groups import SliceRows
 from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction, Verdict
+from hydra_node.evaluation.orthography import Orthography
 from hydra_node.evaluation.results import Slice, WordScore
 from hydra_node.evaluation.transcripts import count_word_errors, repeats_itself
 
@@ -139,7 +140,8 @@ def score_slices(
         if metric is not Metric.CHARACTER_ERROR or not scored:
             return None
         texts = [(each.truth, each.answer) for each in within(part, scored)]
-        counts = [Prediction(*count_word_errors(*pair)) for pair in texts]
+        orthography = Orthography.of(str(each.truth) for each in scored)
+        counts = [Prediction(*count_word_errors(*pair, orthography)) for pair in texts]
         error = estimate(Metric.WORD_ERROR, counts, variance_factor=variance_factor)
         return WordScore(error, loops=sum(repeats_itself(*pair) for pair in texts))
 

@@ -7,24 +7,15 @@ cuts a Gujarati or Hindi word into its consonants, and hides every wrong vowel o
 
 import re
 import unicodedata
+from collections.abc import Callable
 from typing import NamedTuple
 
 import jiwer
 
+from hydra_node.evaluation.orthography import JOINT, Orthography
+
 _UNSPACED_SCRIPTS = ("CJK ", "HIRAGANA ", "KATAKANA", "THAI ", "LAO ", "KHMER ", "MYANMAR ", "TAI ", "NEW TAI ", "YI ")
 """How the names of letters begin in scripts without spaces between words."""
-_APOSTROPHES = str.maketrans(dict.fromkeys("’‘‛ʼʻʽʹ′`´ꞌꞋ׳", "'"))
-"""What keyboards produce for the letter that marks a glottal stop, an ejective or the Uzbek oʻ."""
-_LOOKALIKES = str.maketrans(
-    "αειοͻ" "аеіјорсѕухәԑ" "ǝ" "\u0329\u0326" "ك",
-    "aɛioɔ" "aeijopcsyxəɛ" "ə" "\u0323\u0327" "ک",
-    "\u0640",
-)  # fmt: skip
-"""Greek and Cyrillic letters that people type for Latin ones, a second schwa, two ways each to draw the marks below ẹ
-and ș, and two kafs. No alphabet has both of a pair, so equating them hides no error. The tatweel only stretches a word.
-"""
-_CLICK = re.compile(r"!(?=[^\W\d])")  # a letter in Khoekhoe and its neighbors
-_LENGTH_MARK = re.compile(r"(?<=[^\s\d]):(?=[^\W\d])")
 _REPETITION = re.compile(r"(.{1,100}?)\1{2,}")
 _MIN_LOOP_CHARACTERS = 16
 
@@ -37,47 +28,26 @@ class Errors(NamedTuple):
 
 
 def normalize(text: str) -> str:
-    """Normalize a transcript for counting errors: no case or punctuation, one encoding per letter, single spaces."""
-    # Folding would give the Turkish İ a second dot.
-    folded = unicodedata.normalize("NFKC", text.translate(_APOSTROPHES)).replace("İ", "i").casefold()
-    letters = unicodedata.normalize("NFD", folded).translate(_LOOKALIKES)
-    letters = _LENGTH_MARK.sub("ː", _CLICK.sub("ǃ", letters))
-    kept = []
-    for character in letters:
-        category = unicodedata.category(character)
-        # An apostrophe stays even at the edge of a word, where it is a quotation mark less often than a consonant.
-        if category.startswith("P") and character != "'":
-            kept.append(" ")
-        elif category != "Cf":  # invisible, such as a mark of direction
-            kept.append(character)
-    words = unicodedata.normalize("NFC", "".join(kept)).split()
-    return " ".join(word for word in words if word.strip("'"))
+    """Normalize a transcript for comparisons: no case or punctuation, one encoding per letter, single spaces."""
+    return " ".join(Orthography.of([text]).words(text)).replace(JOINT, " ")
 
 
-def count_word_errors(reference: str, hypothesis: str) -> Errors:
+def count_word_errors(reference: str, hypothesis: str, orthography: Orthography | None = None) -> Errors:
     """Count the wrong, missing and inserted words in a model's transcript, the `hypothesis`, given the true one.
 
-    In a script that has no spaces between words, each letter counts as a word.
+    In a script that has no spaces between words, each letter counts as a word. Pass the `orthography` of all true
+    transcripts, if there are several. Otherwise it is inferred from this pair.
     """
-    said, written = (
-        "".join(f" {each}" if _is_unspaced(each) else each for each in normalize(text))
-        for text in (reference, hypothesis)
-    )
-    alignment = jiwer.process_words(said, written)
-    return Errors(alignment.substitutions + alignment.deletions + alignment.insertions, len(said.split()))
+    return _count(reference, hypothesis, orthography, _word_errors)
 
 
-def count_character_errors(reference: str, hypothesis: str) -> Errors:
+def count_character_errors(reference: str, hypothesis: str, orthography: Orthography | None = None) -> Errors:
     """Count the wrong, missing and inserted characters in a model's transcript, the `hypothesis`, given the true one.
 
-    A space counts as a character, except in a script that needs no spaces.
+    A space counts as a character, except in a script that needs no spaces. Pass the `orthography` of all true
+    transcripts, if there are several. Otherwise it is inferred from this pair.
     """
-    said, written = (
-        re.sub(r" (?=(.))", lambda space: "" if _is_unspaced(space[1]) else " ", normalize(text))
-        for text in (reference, hypothesis)
-    )
-    alignment = jiwer.process_characters(said, written)
-    return Errors(alignment.substitutions + alignment.deletions + alignment.insertions, len(said))
+    return _count(reference, hypothesis, orthography, _character_errors)
 
 
 def repeats_itself(reference: str, hypothesis: str) -> bool:
@@ -88,6 +58,39 @@ def repeats_itself(reference: str, hypothesis: str) -> bool:
     said = normalize(reference)
     runs = (match[0].strip() for match in _REPETITION.finditer(normalize(hypothesis)))
     return any(len(run) >= _MIN_LOOP_CHARACTERS and run not in said for run in runs)
+
+
+def _count(reference: str, hypothesis: str, known: Orthography | None, align: Callable[[str, str], Errors]) -> Errors:
+    """Return the fewest errors among the readings of a pair. The length does not depend on the hypothesis."""
+    # One sentence may not show a convention that the other does, as "Irmak" does not beside "ırmak".
+    readings = [known] if known else [Orthography.of([reference]), Orthography.of([reference, hypothesis])]
+    if "SS" in reference + hypothesis:  # the capital of ß
+        reference, hypothesis = reference.replace("ß", "ss"), hypothesis.replace("ß", "ss")
+    counts = []
+    for reading in dict.fromkeys(readings):
+        said, written = reading.words(reference), reading.words(hypothesis)
+        counts.append(align(_spell(said, []), _spell(written, [])))
+        if any(JOINT in word for word in said + written):
+            counts.append(align(_spell(said, written), _spell(written, said)))
+    return Errors(min(each.errors for each in counts), counts[0].length)
+
+
+def _spell(words: list[str], others: list[str]) -> str:
+    """Return a text in which a word such as e-mail is one word if the `others` have it so, and else two."""
+    whole = set(others)
+    return " ".join(word.replace(JOINT, "" if word.replace(JOINT, "") in whole else " ") for word in words)
+
+
+def _word_errors(*texts: str) -> Errors:
+    said, written = ("".join(f" {each}" if _is_unspaced(each) else each for each in text) for text in texts)
+    alignment = jiwer.process_words(said, written)
+    return Errors(alignment.substitutions + alignment.deletions + alignment.insertions, len(said.split()))
+
+
+def _character_errors(*texts: str) -> Errors:
+    said, written = (re.sub(r" (?=(.))", lambda space: "" if _is_unspaced(space[1]) else " ", text) for text in texts)
+    alignment = jiwer.process_characters(said, written)
+    return Errors(alignment.substitutions + alignment.deletions + alignment.insertions, len(said))
 
 
 def _is_unspaced(character: str) -> bool:
