@@ -1,9 +1,12 @@
 """An export cuts a long recording at its pauses, and loses none of its speech."""
 
+import wave
+
+import av
 import numpy as np
 import pytest
 
-from hydra_node.models.exported.recognizer import RATE, split_at_pauses
+from hydra_node.models.exported.recognizer import RATE, amplify, read_sound, split_at_pauses
 
 LENGTHS = {"usual_seconds": 3.0, "longest_seconds": 6.0, "tokens_per_second": 10.0}
 RANDOM = np.random.default_rng(0)
@@ -53,3 +56,77 @@ def test_speech_without_any_pause_still_fits_the_window_and_the_decoder(pace):
 
 def test_a_long_silence_has_no_transcript():
     assert split_at_pauses(np.zeros(60 * RATE), LENGTHS) == []
+
+
+def voice(seconds, decibels, pitch=190):
+    time = np.arange(round(seconds * RATE)) / RATE
+    phase = 2 * np.pi * pitch * (time + 0.01 * np.sin(5 * time))
+    sound = sum(np.sin(k * phase) / k for k in range(1, 12)) * (1.3 + np.sin(20 * time))
+    return sound / sound.std() * 10 ** (decibels / 20)
+
+
+def whisper(seconds, decibels):
+    return RANDOM.normal(0, 10 ** (decibels / 20), round(seconds * RATE))
+
+
+def heard_share(loud, faint, noise):
+    """Return how much of a faint sound reaches the model, if it follows a loud one after a long pause."""
+    recording = np.concatenate([loud, np.zeros(8 * RATE), faint, np.zeros(4 * RATE)])
+    recording += whisper(len(recording) / RATE, noise)
+    for piece in split_at_pauses(recording, LENGTHS):
+        piece[:] = np.inf  # the pieces are views
+    return np.isinf(recording[len(loud) + 8 * RATE :][: len(faint)]).mean()
+
+
+@pytest.mark.parametrize(
+    ("loud", "faint", "noise"),
+    [
+        (voice(4, -15), voice(5, -48), -50),
+        (voice(4, -8), voice(40, -62, pitch=95), -85),
+        (voice(4, -8), voice(0.3, -62), -85),
+        (whisper(0.1, -3), voice(7, -60), -82),
+        (voice(4, -8), whisper(3, -62), -85),
+    ],
+    ids=["near the noise", "far from the microphone", "one word", "after a knock", "whispered"],
+)
+def test_faint_speech_reaches_the_model(loud, faint, noise):
+    assert heard_share(loud, faint, noise) > 0.99
+
+
+def test_a_faint_breath_is_not_transcribed():
+    assert heard_share(voice(4, -8), whisper(0.4, -62), noise=-85) == 0
+
+
+def test_only_a_faint_recording_is_amplified():
+    usual = voice(1, -20)
+    assert amplify(usual) is usual and not amplify(np.zeros(9)).any()
+    assert np.allclose(amplify(usual / 100), amplify(usual / 1000)) and amplify(usual / 100).std() > usual.std() / 10
+
+
+def write_wav(path, *channels):
+    with wave.open(str(path), "wb") as file:
+        file.setparams((len(channels), 2, RATE, 0, "NONE", ""))
+        file.writeframes((np.stack(channels, axis=1) * 2**15).astype("<i2").tobytes())
+    return path
+
+
+@pytest.mark.parametrize("sign", [1, -1])
+def test_an_inverted_channel_does_not_cancel_the_other(tmp_path, sign):
+    said = voice(1, -20)
+    heard = read_sound(write_wav(tmp_path / "stereo.wav", said, sign * said))
+    assert heard.std() == pytest.approx(said.std(), rel=0.01)
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("list.m3u8", "#EXTM3U\n#EXT-X-TARGETDURATION:1\n#EXTINF:1,\n{folder}/private.wav\n#EXT-X-ENDLIST\n"),
+        ("list.wav", "ffconcat version 1.0\nfile private.wav\n"),
+    ],
+)
+def test_a_playlist_opens_no_other_file(tmp_path, name, text):
+    write_wav(tmp_path / "private.wav", voice(1, -20))
+    (tmp_path / name).write_text(text.format(folder=tmp_path), encoding="utf-8")
+    with pytest.raises((av.FFmpegError, ValueError)) as refusal:
+        read_sound(tmp_path / name)
+    assert isinstance(refusal.value, OSError | LookupError | ValueError)  # which predict.py explains

@@ -5,6 +5,7 @@ errors are therefore those that a user gets. For the same reason, the module mus
 """
 
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import av
@@ -18,13 +19,51 @@ def read_sound(path: str) -> Any:
     """Decode an audio file to one channel of float32 samples at 16 kHz. Raises ValueError if it holds no sound."""
     resampler = av.AudioResampler("flt", rate=RATE)
     parts = []
-    with av.open(str(path)) as file:
+    # FFmpeg goes by a file's content. A playlist would make it open other files or addresses, if it had a protocol.
+    with Path(path).open("rb") as source, av.open(source, container_options={"protocol_whitelist": "none"}) as file:
         for frame in file.decode(audio=0) if file.streams.audio else ():
             parts += resampler.resample(frame)
     if not parts:
         raise ValueError("the file holds no sound")
     parts += resampler.resample(None)
-    return np.concatenate([part.to_ndarray().reshape(part.samples, -1).mean(axis=1) for part in parts])
+    channels = np.concatenate([part.to_ndarray().reshape(part.samples, -1) for part in parts])
+    mixed, powers = channels.mean(axis=1), channels.var(axis=0)
+    # The mean of n unrelated channels has 1/n of their power. With much less, a badly wired one cancels the others.
+    return mixed if 2 * len(powers) * mixed.var() >= powers.mean() else channels[:, powers.argmax()]
+
+
+def amplify(sound: Any) -> Any:
+    """Raise a faint recording to the quietest level that Whisper reads well. Other recordings stay as they are."""
+    peak = np.abs(sound).max(initial=0)
+    return sound * (0.05 / peak) if 0 < peak < 0.05 else sound
+
+
+def find_faint_speech(frames: Any) -> Any:
+    """Return which `frames`, of shape (n, FRAME), hold speech that stands out only from the noise around it.
+
+    A voice raises some bands of the spectrum well above the noise even where it adds little to the loudness. Breaths
+    and knocks do so too, but they have no pitch, and unlike a whisper they are soon over.
+    """
+    found = []
+    for block in np.array_split(frames, max(1, len(frames) // 1000)):  # the noise may change every ten seconds
+        windows = np.lib.stride_tricks.sliding_window_view(np.pad(block.ravel(), 240), 640)[::FRAME]
+        power = np.abs(np.fft.rfft(windows * np.hanning(640), 1024))[:, :256] ** 2  # up to 4 kHz
+        power[:, :5] = 0  # rumble and hum
+        bands = np.apply_along_axis(moving_mean, 0, power.reshape(len(block), 16, 16).sum(axis=2), 7)
+        is_sound = block.var(axis=1) > 1e-10  # the digital silence of an edit says nothing about the room
+        noise = np.percentile(bands[is_sound], 20, axis=0) if is_sound.any() else np.inf
+        is_raised = is_sound & (bands > 5 * noise).any(axis=1)
+        # The autocorrelation of what exceeds the noise peaks at the period of a voice, from 2.5 to 15 ms.
+        excess = np.maximum(power - np.repeat(noise * np.ones(16), 16) / 8, 0) ** 0.7
+        correlation = np.fft.irfft(excess, 512)
+        has_pitch = is_raised & (correlation[:, 20:120].max(axis=1) > 0.4 * correlation[:, 0])
+        found.append(is_raised & ((moving_mean(has_pitch, 7) > 0.6) | (moving_mean(is_raised, 151) > 0.6)))
+    return np.concatenate(found)
+
+
+def moving_mean(values: Any, width: int) -> Any:
+    """Return the mean of the odd number `width` of values around each of the `values`."""
+    return np.convolve(np.pad(values, width // 2), np.full(width, 1 / width), "valid")
 
 
 def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
@@ -42,9 +81,9 @@ def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
     if len(sound) <= wanted_frames * FRAME:
         return [sound]
     frames = np.pad(sound, (0, -len(sound) % FRAME)).reshape(-1, FRAME)
-    decibels = 10 * np.log10(np.convolve(frames.var(axis=1), np.full(5, 0.2))[2:-2] + 1e-10)
+    decibels = 10 * np.log10(moving_mean(frames.var(axis=1), 5) + 1e-10)
     quiet, loud = np.percentile(decibels, [5, 99.9])
-    is_speech = decibels > max(-90, np.clip(quiet + 8, loud - 45, loud - 10))
+    is_speech = (decibels > max(-90, np.clip(quiet + 8, loud - 45, loud - 10))) | find_faint_speech(frames)
     # Averaged over 0.8 s, the sound is quietest in the middle of the longest pause.
     loudness = np.convolve(np.pad(decibels, 40, "edge"), np.hanning(81), "valid")
     # Frames of pause that are kept around a piece. A model of single words has never heard 0.4 s of it on each side.
@@ -92,7 +131,9 @@ def transcribe(model: Any, processor: Any, sounds: Sequence[Any]) -> list[str]:
     texts = {}
     for start in range(0, len(pieces), 8):  # pieces of similar length take about equally many tokens
         batch = pieces[start : start + 8]
-        inputs = processor(batch, sampling_rate=RATE, return_tensors="pt", return_attention_mask=True)
+        inputs = processor(
+            list(map(amplify, batch)), sampling_rate=RATE, return_tensors="pt", return_attention_mask=True
+        )
         written = model.generate(**inputs, max_length=token_limit(batch[-1], lengths))
         for piece, tokens in zip(batch, written, strict=True):
             texts[id(piece)] = processor.decode(tokens[: token_limit(piece, lengths)], skip_special_tokens=True)

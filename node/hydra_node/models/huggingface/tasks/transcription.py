@@ -29,6 +29,7 @@ from hydra_node.datasets import audio, sharded
 from hydra_node.datasets.columns import Row, with_role
 from hydra_node.events import with_progress
 from hydra_node.models.draft import IGNORE_INDEX, token_loss
+from hydra_node.models.exported.recognizer import amplify
 from hydra_node.models.huggingface.tasks import whisper
 from hydra_node.models.huggingface.tasks.preprocessor import Batch, Preprocessor, required
 from hydra_node.models.huggingface.tasks.text import token_label_feed
@@ -281,7 +282,7 @@ def make_window(clip: audio.Clip, extractor: Any, padded_share: float, seed: int
         The fields "input" and "levels" of a sample, which `read_features` turns back into a spectrogram.
     """
     random = np.random.default_rng([seed, zlib.crc32(audio.to_bytes(clip))])
-    waveform = audio.to_waveform(clip)
+    waveform = amplify(audio.to_waveform(clip))  # as the export does
     is_whole = random.random() < padded_share
     if is_whole:
         waveform = _add_pauses(waveform, random)
