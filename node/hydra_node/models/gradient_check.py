@@ -34,6 +34,8 @@ LARGE_DISTANCE = 0.1
 CANDIDATES = 512  # the first samples of the job, among which the batch is chosen
 CANDIDATE_BYTES = 32 << 20
 ENOUGH_SAMPLES = 32
+REPETITIONS = 100  # which find a branch that is taken in one call of twenty, with a probability of 99%
+SEARCHED_STEPS = 8  # of at least CANDIDATES samples, in which a sponsor's own loss may meet a rare sample
 MAX_OPERATIONS = 10**11  # of the batch, unless two micro-batches exceed it: a few seconds on one core
 MAX_BACKWARD_OPERATIONS = 3 * MAX_OPERATIONS
 MAX_PARAMETER_TOKENS = 10**11  # parameters times tokens of a micro-batch, for which torch keeps up to a few GB
@@ -108,6 +110,8 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
     trainable = program.unflatten(program.read_parameters(), "state/")
     with compare_with_torch(drafted.module, drafted.loss, graphs) as comparison:
         distance = comparison.distance(exact, parts)
+        if isinstance(drafted.recipe, ModuleRecipe):
+            _look_for_rare_faults(comparison, drafted, program, train)
         if isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.task is Task.CAUSAL_LM:
             _check_causal(comparison, program)
         comparison.check_graphs(graphs, parts, trainable, frozen)
@@ -162,6 +166,32 @@ def _affordable_part(drafted: Draft, program: Program, train: SampleSource) -> t
     return program, LazySamples(len(train), take)
 
 
+def _look_for_rare_faults(comparison: Comparison, drafted: Draft, program: Program, train: SampleSource) -> None:
+    """Try a sponsor's own loss on as many calls and samples as are cheap, because a few can miss what matters.
+
+    With 1% of positives, a ranking loss mixes no samples in most small batches, but in nearly every real step.
+    """
+    size = program.manifest.micro_batch
+    affordable = int(MAX_OPERATIONS / _operations(program, 1, program.manifest.max_length))
+    first, *_ = program.micro_batches(_by_length(train.draw_first(program.spec, min(size, len(train)))))
+    comparison.check_repeatable(_as_part(program, first, first.bucket), min(REPETITIONS, affordable // size))
+
+    whole_step = max(CANDIDATES, program.spec.global_batch)
+    total = min(SEARCHED_STEPS * whole_step, affordable, len(train), CANDIDATE_BYTES // program.manifest.sample_bytes)
+    if total <= size:
+        return
+    drawn = train.draw_first(program.spec, total)
+    for rows in np.array_split(np.arange(total), math.ceil(total / whole_step)):
+        _check_splitting(comparison, drafted, program, _by_length(drawn.take(rows)))
+
+
+def _by_length(samples: Samples) -> Samples:
+    """Return samples in the order in which trainers cut them into micro-batches."""
+    if samples.lengths is None:
+        return samples
+    return samples.take(np.argsort(samples.lengths, kind="stable"))
+
+
 def _check_causal(comparison: Comparison, program: Program) -> None:
     """Require that what follows a text does not change its loss. The loss of a language model masks no padding."""
     tokens = np.arange(1, 1 + PROBE_TOKENS, dtype=np.int32)[None]
@@ -185,9 +215,7 @@ def _choose_samples(program: Program, train: SampleSource) -> Samples:
     """
     size = program.manifest.micro_batch
     affordable = min(CANDIDATES, len(train), CANDIDATE_BYTES // program.manifest.sample_bytes)
-    candidates = train.draw_first(program.spec, size * max(2, affordable // size))
-    if candidates.lengths is not None:  # trainers sort samples by length before they cut them into micro-batches
-        candidates = candidates.take(np.argsort(candidates.lengths, kind="stable"))
+    candidates = _by_length(train.draw_first(program.spec, size * max(2, affordable // size)))
     micro_batches = list(split_into_micro_batches(program.manifest.buckets, candidates.lengths_or_zeros()))
     buckets = [bucket.length for bucket, _ in micro_batches]
     rows = [np.arange(part.start, part.stop) for _, part in micro_batches]

@@ -156,6 +156,15 @@ class Comparison:
                 "please report it, and choose another layer or model",
             )
 
+    def check_repeatable(self, batch: WeightedBatch, calls: int) -> None:
+        """Run the loss `calls` more times on one batch, and raise UnsupportedModelError if its result ever changes.
+
+        A trace records one call, so it would freeze a counter, or a branch that Python chooses at random.
+        """
+        first = self._run_torch([batch], point=0, backward=False)
+        for _ in range(calls):
+            _require_repeatable(self._run_torch([batch], point=0, backward=False), first)
+
     def effect_of_splitting(
         self, whole: WeightedBatch, parts: Sequence[WeightedBatch], *, backward: bool = True
     ) -> Difference | None:

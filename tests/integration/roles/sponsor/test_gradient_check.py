@@ -92,6 +92,30 @@ def test_a_loss_that_mixes_samples_is_refused(check, loss, micro_batch, dropout)
         check(network(nn.Dropout(dropout)), loss, micro_batch=micro_batch)
 
 
+def test_a_loss_that_mixes_only_rare_samples_is_refused(check):
+    def ranks_positives_first(module, batch):
+        scores, is_positive = module(batch["x"])[:, 0], batch["y"]
+        pairs = is_positive[:, None] * (1 - is_positive) * functional.softplus(scores - scores[:, None])
+        return scores.square() + pairs.sum(1)
+
+    for rows, positive in [(400, 0), (400, 100), (400, 399), (3000, 5), (3000, 1500)]:
+        data = {"x": torch.randn(rows, 6), "y": (torch.arange(rows) == positive).float()}
+        with pytest.raises(HydraError, match="depends on the other samples"):
+            check(network(), ranks_positives_first, data, micro_batch=16, validation_split=0)
+
+
+@pytest.mark.parametrize("micro_batch", [4, 64])
+@pytest.mark.parametrize("seed", range(4))
+def test_a_branch_that_python_takes_now_and_then_is_refused(check, seed, micro_batch):
+    coin = random.Random(seed)
+
+    def drops_the_input(module, batch):
+        return entropy(module(batch["x"] * (coin.random() > 0.1)), batch)
+
+    with pytest.raises(HydraError, match="one call to the next"):
+        check(network(), drops_the_input, micro_batch=micro_batch)
+
+
 def test_a_costly_model_is_compared_on_two_micro_batches(check, monkeypatch):
     monkeypatch.setattr(gradient_check, "MAX_OPERATIONS", 0)
     monkeypatch.setattr(gradient_check, "MAX_BACKWARD_OPERATIONS", 0)
