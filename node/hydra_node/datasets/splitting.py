@@ -165,9 +165,16 @@ def describe_split(split: Split, scored: int) -> list[str]:
     return lines
 
 
-def array_key(*parts: ArrayLike) -> int:
-    """Return a 64-bit hash of some arrays, for `split_by_keys`. Equal numbers of any type give equal hashes."""
-    values = [np.asarray(part, np.float64) + 0.0 for part in parts]  # adding zero turns -0.0 into 0.0
+def array_key(*fields: ArrayLike, inputs: Sequence[int] = ()) -> int:
+    """Return a 64-bit hash of a sample's inputs, for `split_by_keys`. Equal numbers of any type give equal hashes.
+
+    Args:
+        *fields: The sample's arrays.
+        inputs: The positions of the fields that the model reads. By default, the last of several fields is the label
+            and does not count, as in a torch dataset of pairs `(input, target)`.
+    """
+    read = [fields[position] for position in inputs] or fields[:-1] or fields
+    values = [np.asarray(field, np.float64) + 0.0 for field in read]  # adding zero turns -0.0 into 0.0
     return _hash(*(each.tobytes() for each in values))
 
 

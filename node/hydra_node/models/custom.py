@@ -1,7 +1,7 @@
 """Prepare a job that trains the sponsor's own torch module, with the sponsor's loss, on arrays or a torch dataset."""
 
 import copy
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -19,6 +19,7 @@ from hydra_node.datasets.splitting import array_key, split_by_keys
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.draft import Draft, count_trainable, store_samples
 from hydra_node.models.hyperparameters import FROM_SCRATCH, schedule
+from hydra_node.models.input_fields import find_input_fields
 from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from hydra_node.models.recipe import ModuleRecipe
 from hydra_node.models.sample_order import open_spool
@@ -72,12 +73,13 @@ def draft(
         tensors = {name: batch[name] != 0 if value.dtype == np.bool_ else batch[name] for name, value in first.items()}
         return loss(model, tuple(tensors.values()) if is_tuple else tensors)
 
+    inputs = _input_positions(module, stored_loss, feeds, first, is_tuple=is_tuple)
     samples = _checked_samples(module, stored_loss, feeds, (_read_sample(data, index) for index in range(count)))
     with open_spool() as spool:
         keys = np.zeros(count, np.uint64)
         for index, sample in enumerate(samples):
             spool.add(index, [sample])
-            keys[index] = array_key(*sample.values())  # only the loss knows which fields are labels, so all count
+            keys[index] = array_key(*sample.values(), inputs=inputs)
         split = split_by_keys(keys, options.validation_split)
         ordered = spool.arrange(split.validation, options.seed)
         dataset, lengths = store_samples(ipfs, feeds, ordered.samples, license_name)
@@ -93,6 +95,17 @@ def draft(
         lengths=lengths,
         split=split,
     )
+
+
+def _input_positions(
+    module: nn.Module, loss: Loss, feeds: list[Feed], sample: Sample, *, is_tuple: bool
+) -> Sequence[int]:
+    """Return the `inputs` for `array_key`: the positions of the fields that decide whether a sample is held out."""
+    row = {feed.name: _convert(feed, sample[feed.name], 0) for feed in feeds}
+    length = max((len(row[feed.name]) for feed in feeds if feed.is_sequence), default=0)
+    found = find_input_fields(module, loss, _two_copies(feeds, row, length))
+    # A tuple ends with its label by convention, but the order of a mapping says nothing.
+    return found if found or is_tuple else range(len(feeds))
 
 
 def _checked_samples(module: nn.Module, loss: Loss, feeds: list[Feed], samples: Iterator[Sample]) -> Iterator[Row]:

@@ -5,15 +5,20 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+import torch
 from torch import nn
 
 from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.models import custom
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs.inputs import JobInputs
+from hydra_node.roles.sponsor.jobs.plan import plan
+from hydra_node.roles.sponsor.jobs.request import JobRequest
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.training.pretrained import save_model
 
@@ -79,15 +84,48 @@ def test_a_table_keeps_every_row_and_holds_out_only_new_ones(split):
     assert not dict(train).keys() & dict(held_out).keys()
 
 
-def test_copies_among_a_sponsors_own_samples_stay_on_one_side(ipfs):
+def test_the_inputs_of_a_sponsors_own_loss_are_told_from_its_labels(ipfs):
     def loss(module, batch):
         return (module(batch["user"]) * module(batch["item"]) - batch["wanted"]).square().sum(1)
 
     numbers = np.arange(200)
-    data = {"wanted": np.random.default_rng(0).random((8, 8))[numbers % 8], "user": numbers % 5, "item": numbers % 8}
+    data = {"wanted": np.random.default_rng(0).random((200, 8)), "user": numbers % 5, "item": numbers % 8}
     drafted = custom.draft(ipfs, nn.Embedding(8, 8), loss, data, TrainingOptions(), padding={}, license_name="none")
     train, held_out = ({(each["user"].item(), each["item"].item()) for each in side} for side in sides(ipfs, drafted))
     assert len(train) + len(held_out) == 40 and 1 <= len(held_out) <= 8 and not train & held_out
+
+
+class Scaled(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.scale, self.layer = nn.Parameter(torch.ones(())), nn.Linear(1, 1)
+
+    def forward(self, x, y):
+        return (self.scale * self.layer(x)[:, 0] - y).square()
+
+
+MEASURED = {"x": np.arange(200.0)[:, None] % 50, "y": np.random.default_rng(0).random(200)}
+PAIRS = list(zip(MEASURED["x"], MEASURED["y"], strict=True))
+OWN_LOSSES = {
+    "the label passes through the module": (MEASURED, "x", lambda module, batch: module(**batch)),
+    "the label comes first": ([pair[::-1] for pair in PAIRS], "1", lambda module, batch: module(*batch[::-1])),
+    "no layer is called": (PAIRS, "0", lambda module, batch: (module.scale * batch[0][:, 0] - batch[1]).square()),
+    "no layer is called on a mapping": (
+        MEASURED,
+        "x",
+        lambda module, batch: ((batch["x"] @ module.layer.weight.T)[:, 0] - batch["y"]).square(),
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", OWN_LOSSES)
+def test_an_input_that_was_measured_several_times_stays_on_one_side(ipfs, kind):
+    data, name, loss = OWN_LOSSES[kind]
+    request = JobRequest(model=Scaled(), loss=loss, data=data, training=TrainingOptions(steps=2))
+    spec = plan(request, JobInputs({}, []), ipfs, print).spec
+    parts = open_samples(ipfs, open_program(ipfs, spec)).split(spec)
+    train, held_out = (set(part.read_all().tensors[name].ravel()) for part in parts)
+    assert held_out and len(train) + len(held_out) == 50 and not train & held_out
 
 
 def test_half_of_the_inputs_are_held_out_only_on_request(split):
