@@ -2,7 +2,7 @@
 
 `tables` writes one Parquet file. `folder` writes a CSV file, or a folder that can be published as it is: a table for
 each split, the recordings as files, and the `card` that describes them. `provenance` adds columns to a campaign's rows
-that say who gave them and how they were checked.
+that say who gave them and how they were checked. `licenses` names a license as the Hugging Face Hub requires.
 """
 
 from hydra_node.datasets.exporting.card import describe

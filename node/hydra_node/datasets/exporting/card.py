@@ -1,18 +1,17 @@
 """Write a dataset's card, its README.md in the format of the Hugging Face Hub, and escape untrusted text for cards."""
 
 import json
-import re
 from collections.abc import Mapping, Sequence
 from itertools import islice
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME
 from hydra_node.datasets.columns import with_role
-from hydra_node.datasets.lineage import NO_LICENSE, DataTerms
+from hydra_node.datasets.exporting import licenses
+from hydra_node.datasets.lineage import DataTerms
 from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
 
 _JOINERS = "\u200c\u200d"  # Persian and Indic scripts need them
-_LICENSE_ID = re.compile(r"[a-z0-9.+-]+")
 _WITHDRAWAL = """
 Contributors can withdraw their items at any time, which does not change this copy. Before a new use, fetch the CID
 again with `hydra-node dataset pull`, which leaves withdrawn items out.
@@ -49,7 +48,7 @@ def describe(data: DatasetReader, splits: Mapping[str, Sequence[int]] | None = N
     languages = data.manifest.languages if isinstance(data, CampaignDataset) else ()
     files = [{"split": name, "path": f"{name}.parquet"} for name in splits]
     header = {
-        "license": _license_id(data.license_name),
+        **licenses.dataset_header(data.license_name),
         "language": languages,
         "task_categories": _tasks(data),
         "tags": ["hydra"],
@@ -66,13 +65,6 @@ def describe(data: DatasetReader, splits: Mapping[str, Sequence[int]] | None = N
     if isinstance(data, CampaignDataset):
         card += _describe_campaign(data)
     return card
-
-
-def _license_id(name: str) -> str:
-    """Return the Hub's identifier of a license. That is its SPDX identifier in lowercase, if it has one."""
-    if name in ("", NO_LICENSE):
-        return "unknown"
-    return name.lower() if _LICENSE_ID.fullmatch(name.lower()) else "other"
 
 
 def _tasks(data: DatasetReader) -> list[str]:
