@@ -2,6 +2,7 @@
 
 import copy
 import math
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -26,6 +27,7 @@ from hydra_node.models.recipe import Task, TransformersRecipe
 
 _HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "*.codes", "model*.safetensors", "README.md")
 _WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
+_SHARED_BLOB = re.compile(r"[0-9a-f]{64}")
 DEFAULT_LORA_RANK = 8
 SPEECH_LORA_RANK = 16
 """The default LoRA rank for Whisper. It exceeds that of other models, since a new language is much to learn."""
@@ -79,10 +81,17 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
     card = folder / "README.md"
     if card.is_file():
         with translate_library_errors(f"read the license in {card}"):
-            header = huggingface_hub.metadata_load(card) or {}
-            # An export whose data has conditions of its own has the license "other".
-            origin["model_license"] = str(header.get("base_model_license") or header.get("license", ""))
+            origin["model_license"] = _license_in(huggingface_hub.metadata_load(card) or {})
     return folder, origin
+
+
+def _license_in(header: dict[str, Any]) -> str:
+    """Return the license that the header of a model's card states, or "" if it states none."""
+    # An export whose data has conditions of its own has the license "other".
+    stated = header.get("base_model_license") or header.get("license") or ""
+    if stated == "other":
+        stated = header.get("license_name") or stated
+    return " AND ".join(map(str, stated)) if isinstance(stated, list) else str(stated)
 
 
 def _download(name: str, revision: str, patterns: Sequence[str]) -> Path:
@@ -122,13 +131,24 @@ def _refuse_outside_links(folder: Path) -> None:
 
     A cloned repository can link to any local file, which the job would publish as a template or a vocabulary.
     """
-    roots = [folder, folder.parents[1] / "blobs"] if folder.parent.name == "snapshots" else [folder]  # the hub's cache
     for path in (*folder.glob("[!.]*"), *folder.glob("[!.]*/*")):
-        if not any(map(path.resolve().is_relative_to, roots)):
+        if not (path.resolve().is_relative_to(folder) or _is_blob_of(folder, path.resolve())):
             raise UnsupportedModelError(
                 f"{path} links to {path.resolve()}, outside the model's folder",
                 remedy="remove the link, or replace it with a copy if the file may be published",
             )
+
+
+def _is_blob_of(folder: Path, file: Path) -> bool:
+    """Return whether `folder` is a snapshot in the cache of huggingface_hub, and `file` is a download in that cache.
+
+    CACHE/REPOSITORY/snapshots/REVISION links into CACHE/REPOSITORY/blobs, which may link on to CACHE/blobs/HA/HASH.
+    """
+    if folder.parent.name != "snapshots":
+        return False
+    repository = folder.parents[1]
+    is_shared = file.parent == repository.parent / "blobs" / file.name[:2] and _SHARED_BLOB.fullmatch(file.name)
+    return bool(is_shared) or file.is_relative_to(repository / "blobs")
 
 
 def read_config(folder: Path) -> Any:
