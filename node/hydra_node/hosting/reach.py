@@ -6,7 +6,10 @@ its own addresses and its router. The first member that connects from the intern
 
 import asyncio
 import contextlib
+import time
+from collections.abc import Callable
 from dataclasses import dataclass
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -18,15 +21,24 @@ from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.nat.port_mapping import PortMapping
 from hydra_node.p2p.transport.probe import probe
-from hydra_node.system.routes import mdns
+from hydra_node.system import autostart
+from hydra_node.system.routes import mdns, websocket
 
 PROXY_SECONDS = 6.0
+CERTIFICATE_SECONDS = 90.0
+"""How long a host waits for a new proxy or tunnel to obtain its first certificate, which can take a minute."""
+CERTIFICATE_POLL_SECONDS = 2.0
+FUNNEL_ADVICE = (
+    "this computer reaches its Funnel inside Tailscale, so it cannot check the way from the internet. Open the link on "
+    'a phone that has no Tailscale. If that fails, `tailscale funnel status` must say "Funnel on", and a new name '
+    "can take ten minutes to become known"
+)
 LOCAL_ONLY = "the local network only"
 TUNNEL_GUIDE = 'use a tunnel: see "Use a tunnel" in docs/how-to/host.md'
 ISOLATION_ADVICE = (
     "if a phone or a member in this network cannot connect, this computer's firewall is in the way, or the Wi-Fi keeps "
     f"its devices apart (client isolation), as on a campus. Move everybody to a phone's hotspot, or {TUNNEL_GUIDE}"
-)
+) + (f". Also, {autostart.LOCAL_NETWORK_REMEDY}" if autostart.GUARDS_LOCAL_NETWORK else "")
 """The advice to a host's owner for when a firewall or the Wi-Fi keeps local devices from connecting.
 
 The host cannot detect this problem, because the blocked connections never arrive. So the advice is shown in advance.
@@ -41,7 +53,7 @@ class HostReachability(msgspec.Struct, frozen=True):
         summary: Who can use them, such as "the local network only".
         problem: Why the address that the owner has given may not work, with a remedy, or "".
         advice: How to admit members from beyond the local network, if the owner has given no address and they cannot
-            connect.
+            connect. For a Tailscale Funnel, it says how to check that they can.
     """
 
     addresses: tuple[str, ...]
@@ -100,17 +112,47 @@ def check_proxy(folder: HostFolder) -> str:
 
     The result describes the failure and its remedy. It is "" if the proxy works, or there is none.
     """
-    options = folder.options()
+    options, error = folder.options(), _call_through_proxy(folder)
+    if error is None:
+        return ""
+    return (
+        f"this host got no answer from itself at {options.proxy_url} ({host_connection.describe_failure(error)}). "
+        f"Check that the proxy or tunnel runs at this URL, and forwards to http://{LOOPBACK}:{options.page_port} "
+        "with WebSockets"
+    )
+
+
+def await_proxy(folder: HostFolder, note: Callable[[str], None]) -> None:
+    """Give a running host's new proxy or tunnel the time to obtain its first certificate. Blocking.
+
+    This returns at once if the host has no proxy, or if the proxy fails in a way that waiting cannot cure.
+    `check_proxy` reports any failure that remains.
+    """
+
+    def is_pending() -> bool:  # until then, Caddy refuses a handshake, and Tailscale keeps it waiting
+        return isinstance(_call_through_proxy(folder), websocket.NoCertificateError | TimeoutError)
+
+    deadline = time.monotonic() + CERTIFICATE_SECONDS
+    if is_pending():
+        note(f"waiting for {folder.options().proxy_url}, whose first certificate can take a minute")
+        while is_pending() and time.monotonic() < deadline:
+            time.sleep(CERTIFICATE_POLL_SECONDS)
+    if _is_funnel(folder.options()):
+        note(FUNNEL_ADVICE)
+
+
+def _call_through_proxy(folder: HostFolder) -> OSError | ValueError | None:
+    """Connect to a host through its proxy, if it has one, and return the failure, if there is one."""
     try:
-        if options.proxy_address:
-            host_connection.connect(options.proxy_address, folder.identity().public_key, PROXY_SECONDS).close()
+        if address := folder.options().proxy_address:
+            host_connection.connect(address, folder.identity().public_key, PROXY_SECONDS).close()
     except (OSError, ValueError) as error:
-        reason = host_connection.describe_failure(error)
-        return (
-            f"this host got no answer from itself at {options.proxy_url} ({reason}). Check that the "
-            f"proxy or tunnel runs at this URL, and forwards to http://{LOOPBACK}:{options.page_port} with WebSockets"
-        )
-    return ""
+        return error
+    return None
+
+
+def _is_funnel(options: HostOptions) -> bool:
+    return (urlsplit(options.proxy_url).hostname or "").endswith(".ts.net")
 
 
 async def survey(options: HostOptions, peer_id: PeerId, mapping: PortMapping) -> NetworkSurvey:
@@ -148,7 +190,8 @@ def assess(options: HostOptions, found: NetworkSurvey, *, was_reached: bool) -> 
     # The port is then only a shortcut. Peers need an IP address of the host even so, as a label for its relay.
     has_label = not all(is_name(split_address(each)[0]) for each in direct.addresses)
     addresses = direct.addresses if has_label else (*direct.addresses, join_address(found.own_host, options.port))
-    return HostReachability(addresses, f"wherever {options.proxy_url} can be opened")
+    advice = FUNNEL_ADVICE if _is_funnel(options) else ""
+    return HostReachability(addresses, f"wherever {options.proxy_url} can be opened", advice=advice)
 
 
 def _assess_port(options: HostOptions, found: NetworkSurvey, *, was_reached: bool) -> HostReachability:

@@ -20,6 +20,16 @@ import platformdirs
 from hydra_node.errors import HydraError
 from hydra_node.system.filesystem import remove, write_private
 
+GUARDS_LOCAL_NETWORK = sys.platform == "darwin"
+"""Whether a program needs a permission to reach the local network, as it does since macOS 15.
+
+Whatever Terminal starts is exempt, but a launch agent is not. See Apple's technical note TN3179.
+"""
+LOCAL_NETWORK_REMEDY = (
+    "macOS may keep Hydra from the local network. Allow Python in System Settings > Privacy & Security > Local "
+    "Network, or stop Hydra and start it again in Terminal"
+)
+
 
 class LoginEntry(Protocol):
     """The operating system's entry for a command that runs at login. `str` tells the user where it is."""

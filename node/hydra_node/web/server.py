@@ -57,6 +57,11 @@ It counts the bytes received since the client last completed a request's headers
 """
 IDLE_SECONDS = 20.0
 """How long a client may take for a TLS handshake, for a request's headers, or for a small JSON body."""
+PROXY_IDLE_SECONDS = 150.0
+"""How long a connection from a reverse proxy may lie unused. Caddy keeps one for 120 seconds, and nginx for 60.
+
+The proxy must be the one to close it. Otherwise a request can cross the closing, and its sender gets the status 502.
+"""
 UNCOUNTED = "uncounted"
 """Give this name to a route to exempt it from the server's limits on requests and, for WebSockets, on connections.
 
@@ -190,7 +195,8 @@ class WebServer:
         routes: The API routes. They take precedence over static files with the same path.
         middlewares: Run for each request that has passed the server's own checks.
         public_url: The URL that browsers use, if it has a DNS name or belongs to a reverse proxy.
-        behind_proxy: Whether to take the clients' addresses from the header X-Forwarded-For.
+        behind_proxy: Whether to take the clients' addresses from the header X-Forwarded-For, and to keep idle
+            connections open for longer than a proxy does.
         identify: Returns a name for the caller that a request authenticates, or "" if the request is anonymous. A whole
             classroom can share one IP address, so such a caller has limits of its own, apart from its subnet's.
     """
@@ -288,12 +294,13 @@ class WebServer:
         """Hand a connection to aiohttp, which would wait for its first request without a limit."""
         loop = asyncio.get_running_loop()
         client.setblocking(False)
+        idle_seconds = PROXY_IDLE_SECONDS if self._behind_proxy else IDLE_SECONDS
         handler = _Connection(
             server,
             loop=loop,
             logger=_requests_log,
             access_log=None,  # type: ignore[arg-type]  # the documented way to have none
-            keepalive_timeout=IDLE_SECONDS,
+            keepalive_timeout=idle_seconds,
             auto_decompress=False,
             read_bufsize=_READ_BYTES,
         )
@@ -306,7 +313,7 @@ class WebServer:
         except OSError as error:
             log.debug("handshake failed: %s", error)
         # The timer outlives a closed connection, so it must not refer to the handler, which holds what the client sent.
-        loop.call_later(IDLE_SECONDS, self._close_if_silent, client)
+        loop.call_later(idle_seconds, self._close_if_silent, client)
 
     def _close_if_silent(self, client: socket.socket) -> None:
         if client in self._silent:

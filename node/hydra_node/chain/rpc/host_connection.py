@@ -6,6 +6,7 @@ it can neither read nor change a request or an answer.
 """
 
 import contextlib
+import errno
 import selectors
 import socket
 import ssl
@@ -26,6 +27,7 @@ from hydra_node.chain.rpc.errors import NoResponseError
 from hydra_node.chain.rpc.greeting import Application, Greeting, GreetingReply, NotAMemberError
 from hydra_node.chain.rpc.hosted_url import MAX_ADDRESSES, HostAccess, is_proxy, join_address, split_address
 from hydra_node.chain.rpc.transport import IDLE_CONNECTIONS, MIN_BYTES_PER_SECOND, RpcEndpoint
+from hydra_node.system import autostart
 
 MAX_IDLE_SECONDS = 30.0
 """The longest time for which a connection to a network's host may lie unused and still be reused, in seconds.
@@ -244,6 +246,8 @@ def describe_failure(error: Exception) -> str:
         case socket.gaierror():
             return "the name cannot be resolved"
         case OSError():
-            return error.strerror or str(error) or "connection lost"
+            reason = error.strerror or str(error) or "connection lost"
+            may_lack_permission = autostart.GUARDS_LOCAL_NETWORK and error.errno == errno.EHOSTUNREACH
+            return f"{reason}. {autostart.LOCAL_NETWORK_REMEDY}" if may_lack_permission else reason
         case _:
             return "no valid answer"

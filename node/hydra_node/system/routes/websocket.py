@@ -12,11 +12,14 @@ import asyncio
 import hmac
 import logging
 import socket
+import ssl
 import threading
 from concurrent.futures import Future
+from functools import cache
 from http import HTTPStatus
 
 import aiohttp
+import certifi
 from aiohttp import web
 
 log = logging.getLogger(__name__)
@@ -31,6 +34,10 @@ STALL_SECONDS = 60.0
 
 Without a limit, it could keep a finished stream open for good.
 """
+
+
+class NoCertificateError(ConnectionError):
+    """A proxy has ended the TLS handshake without showing a certificate, as Caddy does until it has obtained one."""
 
 
 def ticket_for(host_key: bytes) -> str:
@@ -68,7 +75,7 @@ async def _serve(url: str, ticket: str, far: socket.socket, opened: Future[None]
         async with aiohttp.ClientSession(timeout=timeout, middlewares=[_refuse_redirect]) as session:
             try:
                 websocket = await session.ws_connect(
-                    url, headers={TICKET_HEADER: ticket}, max_msg_size=MAX_MESSAGE_BYTES
+                    url, headers={TICKET_HEADER: ticket}, max_msg_size=MAX_MESSAGE_BYTES, ssl=_trust(certifi.where())
                 )
             except (aiohttp.ClientError, TimeoutError) as error:
                 opened.set_exception(_explain(error))
@@ -77,6 +84,18 @@ async def _serve(url: str, ticket: str, far: socket.socket, opened: Future[None]
                 async with websocket:
                     await forward_stream(websocket, far)
                     far.close()  # first, since closing the WebSocket waits for an answer
+
+
+@cache  # reading the authorities takes longer than a handshake
+def _trust(authorities: str) -> ssl.SSLContext:
+    """Return a context that trusts the system's certificate authorities, and those in the PEM file `authorities`.
+
+    Windows fetches an authority only once one of its own programs needs it, and Python has none on macOS.
+    """
+    context = ssl.create_default_context()
+    context.load_verify_locations(authorities)
+    context.set_alpn_protocols(["http/1.1"])
+    return context
 
 
 async def _refuse_redirect(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
@@ -93,8 +112,10 @@ def _explain(error: aiohttp.ClientError | TimeoutError) -> OSError:
     match error:
         case aiohttp.ClientResponseError():
             return ConnectionError(f"the proxy answered with HTTP status {error.status}, and not with a WebSocket")
-        case aiohttp.ClientSSLError():
+        case aiohttp.ClientConnectorCertificateError():
             return ConnectionError("this computer does not trust the proxy's certificate")
+        case aiohttp.ClientSSLError():
+            return NoCertificateError("the proxy has no certificate yet for this name, or does not use HTTPS")
         case aiohttp.ClientConnectorError():
             return error.os_error
         case _:
