@@ -43,6 +43,7 @@ from hydra_node.runner import disk
 from hydra_node.session.config import Config
 from hydra_node.session.recovery import Cause, transient_cause
 from hydra_node.session.registry import Rank, processes
+from hydra_node.system import power
 from hydra_node.system.filesystem import private_directory
 
 log = logging.getLogger(__name__)
@@ -316,7 +317,8 @@ class DutyRunner:
             self._tracked.remove(job)  # so that the next poll tries again
             return
         if tracker:
-            await tracker.run(lambda event: log.warning("%s", event))
+            with power.stay_awake():
+                await tracker.run(lambda event: log.warning("%s", event))
 
     async def _conclude(self, duty: Duty) -> None:
         client = self._client

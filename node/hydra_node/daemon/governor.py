@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from hydra_node.daemon import pause
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publish
 from hydra_node.daemon.owner_load import LoadMeter, OwnerDemand
-from hydra_node.events import Event, Notice, Step, Topic
+from hydra_node.events import Event, Joined, Notice, Step, Topic
 from hydra_node.p2p.tasks import in_background
 from hydra_node.roles.participant.computers import MAX_TEXT_LENGTH, Computer, ComputerState
 from hydra_node.session.config import InvalidConfigError, LimitSource
@@ -34,6 +34,8 @@ _STAGES: dict[str, str] = {
     Topic.WAITING: "",
 }
 """What a host is told after a trainer's notice. The notices themselves are too long, and speak of pay."""
+_BEGINS_WORK = (Topic.FETCHING, Topic.AWAITING_COMMITTEE, Topic.AWAITING_SEAT, Topic.SEATED)
+_ENDS_WORK = (Topic.WAITING, Topic.PASSED_OVER, Topic.AWAITING_SETTLEMENT, Topic.DISK_FULL)
 
 _log = logging.getLogger(__name__)
 
@@ -51,7 +53,7 @@ class Governor:
     """Keeps one running trainer within its owner's limits, decides when it must pause, and publishes its status.
 
     A trainer pauses if the owner has asked for that, outside the allowed hours, on battery, and while other programs
-    need the computer.
+    need the computer. While it has a job and may work on it, the computer does not fall asleep on mains power.
 
     Args:
         source: Where the limits are read at every check.
@@ -64,6 +66,8 @@ class Governor:
         self.pause_reason = ""
         """Why the trainer should pause, as of the latest check, or "" if it may work."""
         self._stage = ""
+        self._has_job = False
+        self._is_forbidden = False
         self._settings_error = ""
         self._meter = LoadMeter()
         self._demand = OwnerDemand()
@@ -76,6 +80,11 @@ class Governor:
         """Update the trainer's status report with one of its events. It is safe to call from any thread."""
         with self._observing:
             self._activity = self._activity.after(event)
+            topic = event.topic if isinstance(event, Notice) else None
+            if isinstance(event, Joined | Step) or topic in _BEGINS_WORK:
+                self._has_job = True
+            elif topic in _ENDS_WORK:
+                self._has_job = False
             if isinstance(event, Step):
                 self._stage = f"job {event.job}"
             elif isinstance(event, Notice) and event.topic in (Topic.PASSED_OVER, Topic.JOB_FAILED):
@@ -117,8 +126,10 @@ class Governor:
         ending = NOT_RUNNING
         try:
             apply(await asyncio.to_thread(self._check))
-            async with in_background(keep_checking()):
-                yield
+            # A pause for other programs does not count: the computer would fall asleep before the trainer could resume.
+            with power.stay_awake(lambda: self._has_job and not self._is_forbidden):
+                async with in_background(keep_checking()):
+                    yield
         except Exception as error:
             ending = str(error)
             raise
@@ -135,6 +146,7 @@ class Governor:
 
         asked = pause.current(self._source.home)
         restricted = restriction(self._limits, datetime.datetime.now().time(), is_on_battery=power.is_on_battery())
+        self._is_forbidden = bool(asked or restricted)
         self.pause_reason = str(asked or restricted or self._owner_demand())
 
         report = replace(self._activity, limits=self._limits.describe())

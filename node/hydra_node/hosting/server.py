@@ -26,7 +26,7 @@ from hydra_node.devnet.embedded.store import ChainDatabase
 from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people.store import PeopleStore
-from hydra_node.hosting import cancellation, forwarding, reach, services, treasury
+from hydra_node.hosting import cancellation, forwarding, reach, services, sleep, treasury
 from hydra_node.hosting.clock import TICK_SECONDS, PausingProducer, SavedTime
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
 from hydra_node.hosting.folder import HostFolder
@@ -181,7 +181,7 @@ class RunningHost:
     async def run_services(self) -> None:
         """Deploy the contracts if the network is new, and run the validator and both web pages until canceled.
 
-        Meanwhile, the jobs and campaigns of removed members are canceled.
+        Meanwhile, the jobs and campaigns of removed members are canceled, and any others keep this computer awake.
         """
         funds = await asyncio.to_thread(Treasury, self._folder, repairs_outbox=True)
         deployment = await asyncio.to_thread(funds.deploy)
@@ -192,7 +192,8 @@ class RunningHost:
         self._save_and_apply(book)
         await asyncio.to_thread(funds.fund_members, deployment, *map(book.named, HostService))
         client = ChainClient(funds.rpc, deployment, state_dir=self._folder.run_folder)
-        async with in_background(self._organizer_page.run(), *(each.run() for each in self._services.values())):
+        processes = [self._organizer_page.run(), *(each.run() for each in self._services.values())]
+        async with in_background(*processes, sleep.stay_awake_while_needed(self.producer.chain, client)):
             await cancellation.enforce_removals(self.producer.chain, lambda: self._book, client, funds.sender)
 
     async def maintain_reachability(self) -> None:

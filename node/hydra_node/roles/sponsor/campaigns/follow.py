@@ -35,6 +35,7 @@ from hydra_node.roles.sponsor.escrow import collect_refund, hint_at_resuming, se
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
+from hydra_node.system import power
 from hydra_node.system.terminal import pluralize
 
 
@@ -71,7 +72,7 @@ async def follow(session: Session, host: Host, report: Listener, number: int, *,
     """
     client = session.signer
     await require_reader(host, client, number)
-    with hint_at_resuming(client, number, report):
+    with hint_at_resuming(client, number, report), power.stay_awake():
         recovery = await recovery_for(client, host, number, report)
         await recovery.run(lambda: serve_inputs(session, number, report, wait=wait))
         if not wait:
