@@ -53,6 +53,7 @@ _DIRECTORY = b"\x08\x01"  # the UnixFS message of a directory
 _NAMES = ["".join(letters) for letters in itertools.product(string.ascii_letters, repeat=3)][:100_000]
 _NUMBER = Column("x", "number")
 _CHAT = Column("chat", "messages", "prompt", shape=(2_000_000,))
+_TOOLS = Column("tools", "text", "tools", shape=(2_000_000,))
 _LABEL = Column("y", "category", "label", names=tuple(_NAMES))
 
 
@@ -389,6 +390,8 @@ def _dense_payloads() -> Iterator[tuple[tuple[Column, ...], bytes, int]]:
         ([Column("x", "category", shape=(2_000_000,))], [{"x": "\u0316" * 900_000}]),
         ([Column("x", "array", shape=(1,), dtype="float32")], [{"x": np.zeros(1, np.float32)}] * 50_000),
         ([_NUMBER, _CHAT], [{"chat": [{"role": "user", "content": ""}] * (cells.MAX_JSON_VALUES // 3)}] * 4),
+        ([_NUMBER, _TOOLS], [{"tools": "[" + ",".join(["{}"] * (cells.MAX_JSON_VALUES // 2)) + "]"}] * 24),
+        ([_NUMBER, _TOOLS], [{"tools": json.dumps([dict.fromkeys(_NAMES[: cells.MAX_JSON_VALUES - 2], 0)])}] * 3),
         ([Column(name, "number") for name in _NAMES[:10_000]], [{}] * 30),
     ]
     for columns, rows in tables:

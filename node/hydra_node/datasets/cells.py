@@ -8,7 +8,7 @@
     audio       int16 samples at 16 kHz
     messages    a JSON list without whitespace
 
-A list has at most `MAX_JSON_VALUES` commas and opening brackets.
+A list, and the JSON text of a conversation's tools, has at most `MAX_JSON_VALUES` commas and opening brackets.
 
 Categories are spelled out, because a campaign cannot list them in advance: the people whom its reference set lacks
 bring new ones. Only labels must be among their column's `names`. Photos and recordings are not compressed, so no
@@ -37,7 +37,8 @@ _NUMBER = struct.Struct("<d")
 _SIDES = struct.Struct("<HH")
 _SAMPLE_BYTES = 2
 _MAX_NUMBER = float(np.finfo(np.float32).max)  # models compute in float32
-_SPEAKERS = {"system", "user", "assistant"}
+_MAX_DEPTH = 32
+_SPEAKERS = {"system", "user", "assistant", "tool"}
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u200b\u2028-\u202e\u2060-\u2069\ufeff]")
 
 
@@ -177,6 +178,8 @@ def _encode_string(column: Column, text: str) -> bytes:
         raise ValueError(f"{text[:60]!r} is not a plain name; remove control and invisible characters")
     if "\0" in text:
         raise ValueError("the text has the control character U+0000")
+    if column.role == "tools" and text:
+        _check_depth(msgspec.json.decode(_bounded(text.encode()), type=list[dict[str, Any]]))
     return text.encode()
 
 
@@ -202,5 +205,22 @@ def _bounded(json: bytes) -> bytes:
 def _check_conversation(column: Column, messages: Sequence[ChatMessage]) -> None:
     roles = {message["role"] for message in messages}
     if not roles <= _SPEAKERS or ("assistant" not in roles and column.role != "prompt"):
-        expected = "an assistant, and no others than system and user"
+        expected = "an assistant, and no others than system, user and tool"
         raise ValueError(f"the roles are {abbreviate(sorted(roles))} instead of {expected}")
+    for message in messages:
+        for call in message.get("tool_calls", ()):
+            function = call["function"]
+            if not isinstance(function.get("name"), str) or not isinstance(function.get("arguments"), dict):
+                raise ValueError("a tool call lacks its name or its arguments")
+            _check_depth(function)
+
+
+def _check_depth(value: object, depth: int = 0) -> None:
+    """Refuse deeply nested JSON. Where a parser gives up depends on the Python release, and validators must agree."""
+    if depth > _MAX_DEPTH:
+        raise ValueError("the value is nested too deeply")
+    if isinstance(value, dict):
+        value = list(value.values())
+    if isinstance(value, list):
+        for each in value:
+            _check_depth(each, depth + 1)

@@ -17,8 +17,8 @@ MISSING_GROUP = "(missing)"
 
 LabelKind = Literal["category", "number"]
 Kind = Literal["text", "messages", "image", "audio", "array", "tokens", LabelKind]
-Role = Literal["input", "label", "prompt", "completion", "system", "unused"]
-"""How training uses a column. `system` is a conversation's system prompt."""
+Role = Literal["input", "label", "prompt", "completion", "system", "tools", "unused"]
+"""How training uses a column. `system` and `tools` are a conversation's system prompt and JSON list of tool schemas."""
 
 Row = dict[str, Any]
 """Values by column name. A missing value is None. Otherwise the type follows the column's kind:
@@ -29,12 +29,22 @@ audio: a clip, which is a read-only 1-D int16 ndarray of up to 30 seconds at 16 
 """
 
 
+class ToolCall(TypedDict):
+    """An assistant's call of a tool. `function` has the tool's `name`, and the call's `arguments` as a mapping."""
+
+    id: NotRequired[str]
+    type: str
+    function: dict[str, Any]
+
+
 class ChatMessage(TypedDict):
     """One turn of a conversation, as transformers' chat templates read it."""
 
     role: str
     content: str
     reasoning_content: NotRequired[str]
+    tool_calls: NotRequired[list[ToolCall]]
+    tool_call_id: NotRequired[str]
     name: NotRequired[str]
 
 

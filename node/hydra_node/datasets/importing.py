@@ -66,6 +66,8 @@ def _keeping_roles(columns: Sequence[Column], options: ReadOptions) -> ReadOptio
         named[role] = ",".join(each.name for each in kept if each.role == role)
     for kind in ("text", "image", "messages"):
         named[kind] = ",".join(each.name for each in inputs if each.kind == kind)
+    if named["messages"]:
+        named["prompt"] = ""  # the turns before a conversation are found by their column's name
     if any(getattr(options, option) for option in named):
         named = {}
     scale = next((each.scale for each in inputs if each.kind == "array" and each.scale != 1), None)

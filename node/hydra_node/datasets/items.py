@@ -64,7 +64,7 @@ def payload_limit(item_bytes: int, count: int) -> int:
 def is_optional(column: Column) -> bool:
     """Return whether a column's value may be missing."""
     is_table_cell = column.role == "input" and column.kind in ("number", "category")
-    return is_table_cell or column.role in ("unused", "prompt", "system")
+    return is_table_cell or column.role in ("unused", "prompt", "system", "tools")
 
 
 def encode(columns: Sequence[Column], values: Cells) -> Item:

@@ -190,4 +190,4 @@ class HoldoutRows:
 
 
 def _inputs(columns: Sequence[Column]) -> list[Column]:
-    return [column for column in columns if column.role in ("input", "system", "prompt")]
+    return [column for column in columns if column.role in ("input", "system", "tools", "prompt")]

@@ -17,13 +17,18 @@ WEIGHTS_FILE = "model.safetensors"
 TEMPLATE_FILE = "chat_template.jinja"
 ORIGINAL_TEMPLATE_FILE = "chat_template.original.txt"
 """Where an export puts an untrusted sponsor's chat template. No library reads a file of this name, so it never runs."""
+ORIGINAL_TOOLS_FILE = "chat_template.tool_use.original.txt"
+"""Where an export puts an untrusted sponsor's separate chat template for conversations with tools."""
 VOCABULARIES = (
     *("tokenizer.json", "added_tokens.json", "vocab.json", "vocab.txt", "merges.txt"),
     *("tokenizer.model", "spiece.model", "spm.model", "sentencepiece.model", "sentencepiece.bpe.model"),
     *("bpe.codes", "dict.txt"),
 )
 SETTINGS = ("tokenizer_config.json", "special_tokens_map.json", "preprocessor_config.json", "generation_config.json")
-EXPORTED_FILES = ("config.json", WEIGHTS_FILE, *VOCABULARIES, *SETTINGS, TEMPLATE_FILE, ORIGINAL_TEMPLATE_FILE)
+EXPORTED_FILES = (
+    *("config.json", WEIGHTS_FILE, *VOCABULARIES, *SETTINGS),
+    *(TEMPLATE_FILE, ORIGINAL_TEMPLATE_FILE, ORIGINAL_TOOLS_FILE),
+)
 """The only file names that are copied from a rebuilt transformers model into an export."""
 
 RECIPE_KEY = "hydra"

@@ -140,12 +140,20 @@ def test_each_remedy_settles_a_doubt(read, columns, outcomes):
 @pytest.mark.parametrize(
     "columns",
     [
+        {"messages": [CHAT], "label": [True, False]},
+        {"messages": [CHAT], "feedback": ["thumbs_up", "thumbs_down"]},
+        {"messages": [CHAT], "metadata": [{"rating": 5}, {"rating": 2}]},
+        PAIRS | {"label": [1, 0]},
         PAIRS | {"train": [None, False]},
+        TEXTS | {"weight": [1.0, 0.0]},
         TEXTS | {"consent": ["yes", "no"]},
         TEXTS | {"was_cancelled": [False, True]},
         TEXTS | {"answer": ["accept", "reject"]},
         ANSWERS | {"_id": NUMBERS, "_validation_status": ["Approved", "Not Approved"]},
         ANSWERS | {"exclude": ["", "x"]},
+        ANSWERS | {"Exclusion reason": ["", "too fast", "no", "pilot"]},
+        ANSWERS | {"include": ["x", ""]},
+        ANSWERS | {"consent": ["yes", "no"]},
         ANSWERS | {"split": ["train", "test"]},
     ],
 )
@@ -157,6 +165,78 @@ def test_flagged_rows_need_a_decision(read, columns):
     answers = (options if "use" in options else {"drop": unread} | options for options in remedies(refused.value))
     skipped, *others = (len(read(columns, **options).popitem()[1]) for options in answers)
     assert (skipped, set(others)) == (ROWS // 2, {ROWS})
+
+
+@pytest.mark.parametrize("suffix", [".json", ".csv"])
+@pytest.mark.parametrize(("question", "answer"), [("prompt", "completion"), ("instruction", "output")])
+@pytest.mark.parametrize(
+    ("name", "good", "bad"),
+    [
+        ("label", [True], [False]),
+        ("label", ["good"], ["bad"]),
+        ("weight", [1.0], [0.0]),
+        ("is_correct", [True], [False]),
+        ("Correct?", ["Yes", "y"], ["No", "n"]),
+        ("isAnswerCorrect", [1], [0]),
+        ("has_error", [False], [True]),
+        ("rating", ["good"], ["bad", "Very bad", "meh"]),
+        ("rating", [3, 4, 5], [1, 2]),
+        ("rating", ["5 stars", "4 stars"], ["1 star"]),
+        ("score", ["0,9"], ["0,1"]),
+        ("user_feedback", ["👍"], ["👎🏽"]),
+        ("grade", ["pass"], ["fail"]),
+        ("result", ["correct"], ["incorrect"]),
+        ("Bewertung", ["gut"], ["schlecht"]),
+        ("rank", [1], [2, 3]),
+    ],
+)
+def test_the_first_remedy_leaves_out_just_the_bad_answers(read, suffix, question, answer, name, good, bad):
+    answers = ["Right."] * len(good) + ["Wrong."] * len(bad)
+    columns = {question: PROSE, answer: answers, name: good + bad}
+    with pytest.raises(InvalidDataError, match="marks rows") as refused:
+        read(columns, suffix)
+    kept = read(columns, suffix, **next(remedies(refused.value)))
+    assert kept[answer] == [each for each in (answers * ROWS)[:ROWS] if each == "Right."]
+
+
+def test_ratings_in_unknown_words_need_a_decision(read):
+    columns = PAIRS | {"rating": ["nzuri", "mbaya"]}
+    with pytest.raises(InvalidDataError, match=r"mbaya, nzuri.*--skip-rows rating=VALUE"):
+        read(columns)
+    assert len(read(columns, skip_rows=("rating=mbaya",))["prompt"]) == ROWS // 2
+
+
+def test_a_file_of_only_bad_answers_gets_no_advice_to_skip_them_all(read):
+    with pytest.raises(InvalidDataError, match="marks rows") as refused:
+        read(PAIRS | {"rating": ["bad"]})
+    assert list(remedies(refused.value)) == [{"drop": ("rating",)}]
+
+
+@pytest.mark.parametrize(
+    "marks", [{"label": [True]}, {"rating": ["good", "excellent"]}, {"weight": [1]}, {"topic": ["law", "spam"]}]
+)
+def test_answers_that_nothing_speaks_against_are_read(read, marks):
+    assert list(read(PAIRS | marks)) == list(PAIRS)
+
+
+@pytest.mark.parametrize(
+    "flag",
+    [
+        {"weight": 0},
+        {"weight": 0.5},
+        {"train": False},
+        {"label": False},
+        {"mask": True},
+        {"rating": "bad"},
+        {"is_correct": False},
+        {"annotation": {"rating": 1}},
+    ],
+)
+def test_a_flag_on_a_message_is_refused_unless_the_message_is_a_prompt(read, flag):
+    marked = [CHAT[0], CHAT[1] | flag]
+    with pytest.raises(InvalidDataError, match="message 2: it has"):
+        read({"messages": [marked]})
+    assert read({"prompt": [[*marked, CHAT[0]]], "completion": [CHAT[1:]]})["completion"][0] == CHAT[1:]
 
 
 def test_a_mistyped_value_is_no_decision(read):
@@ -276,14 +356,18 @@ def test_a_response_that_resembles_an_annotation_is_unchanged(read):
     assert read(PAIRS | {"completion": ['{"rating": 4}'], "annotator": [1]})["completion"][0] == '{"rating": 4}'
 
 
-@pytest.mark.parametrize("history", [[["Hi", "Ho"]], [{"role": "user", "content": "Hi"}]])
-def test_earlier_turns_in_a_column_of_their_own_are_not_silently_left_out(read, history):
-    with pytest.raises(InvalidDataError, match="history"):
-        read(PAIRS | {"history": [history, history]})
+@pytest.mark.parametrize("history", [[["Hi", "Hello"]], '[["Hi", "Hello"]]', CHAT])
+def test_earlier_turns_are_read_from_a_history(read, history):
+    assert read(PAIRS | {"history": [history, []]})["history"][:2] == [CHAT, []]
 
 
-def test_a_campaign_collects_system_prompts(tmp_path):
-    path = write(tmp_path / "a.json", PAIRS | {"system": ["Be brief.", None]})
+def test_a_history_that_is_a_text_is_not_silently_left_out(read):
+    with pytest.raises(InvalidDataError, match="--prompt prompt,history"):
+        read(PAIRS | {"history": ["smoker", "none known"]})
+
+
+def test_a_campaign_collects_system_prompts_and_earlier_turns(tmp_path):
+    path = write(tmp_path / "a.json", PAIRS | {"system": ["Be brief.", None], "history": [[["Hi", "Ho"]], []]})
     with open_table(path, ReadOptions(), print) as table:
         view = RowView(infer_columns(table))
         items = to_items(table, view.columns)
@@ -292,4 +376,4 @@ def test_a_campaign_collects_system_prompts(tmp_path):
     pairs = TextEncoder(view, ScoringModels(), items, seed=0).pairs
     assert ("the", "bus") in pairs and ("be", "brief") not in pairs
     assert len(items) == ROWS and view.system_prompts(items[0]) == {"Be brief."}
-    assert view.text(items[0]).startswith("the bus")
+    assert view.text(items[0]).startswith("Hi\nHo\nthe bus")

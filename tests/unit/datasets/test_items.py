@@ -23,6 +23,7 @@ COLUMNS = (
     Column("image", "image", shape=(1, 2)),
     Column("audio", "audio", shape=(2,)),
     Column("chat", "messages", shape=(100_000,)),
+    Column("tools", "text", "tools", shape=(100_000,)),
 )
 ROW = {
     "number": 397317001.0,
@@ -34,6 +35,7 @@ ROW = {
     "image": np.array([[1], [2]], np.uint8),
     "audio": np.array([-2, 3], np.int16),
     "chat": [{"role": "assistant", "content": "é"}],
+    "tools": "",
 }
 ITEM = items.encode(COLUMNS, ROW)
 
@@ -72,7 +74,10 @@ def test_the_bytes_are_those_that_other_clients_write():
         ("audio", bytes(6), "the recording lasts"),
         ("chat", b'[{"role":"user","content":""}]', "the roles are user"),
         ("chat", b'[{"role":"assistant","content":"","hidden":1}]', "canonical"),
-        ("chat", b'[{"role":"assistant","content":"","tool_calls":[{}]}]', "canonical"),
+        ("chat", b'[{"role":"assistant","content":"","tool_calls":[{"type":"","function":{}}]}]', "lacks its name"),
+        ("tools", b"not JSON", "column 'tools'"),
+        ("tools", b"[" + b"{}," * 25_000 + b"{}]", "more than 50,000 commas"),
+        *[("tools", b'[{"a":' + b"[" * depth + b"]" * depth + b"}]", "column 'tools'") for depth in (40, 40_000)],
         ("chat", b"[" + b"{}," * 25_000 + b"{}]", "more than 50,000 commas"),
     ],
     ids=lambda value: repr(value)[:20],

@@ -53,7 +53,10 @@ def test_labels_are_read_and_survive_an_export(read, tmp_path, rows, options, ki
 @pytest.mark.parametrize(
     ("row", "options"),
     [
-        ({"source": "cat", "target": "Katze"}, {"prompt": "source", "completion": "target"}),
+        ({"source": "cat", "target": "Katze"}, {}),
+        ({"input_text": "cat", "target_text": "Katze"}, {}),
+        ({"source": "web", "article": "cat", "highlights": "Katze"}, {}),
+        ({"en": "cat", "de": "Katze"}, {"prompt": "en", "completion": "de"}),
         ({"translation": {"de": "Katze", "en": "cat"}}, {"prompt": "translation.en", "completion": "translation.de"}),
     ],
 )

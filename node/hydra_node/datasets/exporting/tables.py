@@ -91,4 +91,8 @@ def _export_value(value: Any) -> Any:
         value = audio.encode(value)
     if isinstance(value, bytes):
         return {"bytes": value}
+    if isinstance(value, list):
+        return list(map(_export_value, value))
+    if isinstance(value, dict) and "tool_calls" in value:  # their arguments have no fixed type
+        return value | {"tool_calls": json.dumps(value["tool_calls"], ensure_ascii=False)}
     return value.tolist() if isinstance(value, np.ndarray) else value

@@ -3,16 +3,16 @@
 Each error names the options that settle the question either way.
 """
 
-import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError, spell_option
-from hydra_node.datasets.readers import ReadOptions, bookkeeping, column_names, values
+from hydra_node.datasets.readers import ReadOptions, bookkeeping, column_names, row_flags, values
 from hydra_node.datasets.readers.column_roles import Profiles, Roles
 from hydra_node.datasets.readers.profile import ColumnProfile
+from hydra_node.datasets.readers.row_flags import FlagScope
 
 _MAIN_TEXT = r"(text|sentence|question)(\d|_[ab])?|tweet|utterance|document|premise"
 _TEXT_OR_REMARK = r"review|content|comment|message|body"
@@ -20,15 +20,7 @@ _METADATA = r"source|lang(uage)?|dialect|locale|author|speaker|licen[cs]e|domain
 _SPEAKER_TRAIT = r"speaker.*|(.*_)?(age|gender|sex|accents?|dialect|variant|locale|lang(uage)?|region)(_group|_range)?"
 _ABOUT_A_CLIP = r".*(sentence|text|prompt|topic|domain|source|clip|file|review|check|doubt|valid|vote|status|split).*"
 _PART_OF_PROMPT = r"history|choices|options|(option|choice)_?\w|[a-d]|contexts?|passages?|documents|schema"
-_NO = r"0|-1|false|no?|falsch|faux|falso|nein|non|não|нет|否"
-_YES = r"1|true|y(es)?|wahr|vrai|verdadero|ja|oui|s[ií]m?|да|是|[x*✓✔☑✅]\ufe0f?|checked"
-_SPLIT = "split|subset|partition"
-_FLAGS = {  # the pattern of a column's name, and that of the values which mark a row as unfit for training
-    _SPLIT: "test(ing)?|val(id(ation)?)?|dev|eval",
-    r"(is_)?(consent|include|keep|train)": _NO,
-    r"(is_|was_|to_)?(exclude|ignore|discard|skip|omit|remove|delete|reject|cancell?)(d|p?ed)?": _YES,
-    r"answer|(\w+_)?status|review|decision": "reject|ignore|spam|withdrawn|not.approved",
-}
+_MAX_SKIPPED_VALUES = 20
 _MIN_EVIDENCE = 20  # rows that agree with earlier ones. Even for two classes, chance does that once in a million.
 
 
@@ -41,8 +33,7 @@ def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted:
         options: The user's choices. Columns that the user has named are no guess.
         omitted: The columns that are known to be bookkeeping.
     """
-    is_speech = ("audio", "input") in roles.values()  # a transcript depends on its recording alone
-    if options.text or options.image or options.prompt or options.messages or is_speech:
+    if options.text or options.image or options.prompt or options.messages or _is_speech(roles):
         return
     suspects = [name for name in bookkeeping.find_suspects(profiles) if name not in options.use]
     inputs = [name for name, (_, role) in roles.items() if role == "input"]
@@ -56,7 +47,7 @@ def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted:
     settled = {*roles, *omitted, *suspects, *options.skipped_values()}
     unused = {name: each for name, each in profiles.items() if name not in settled}
     texts = [name for name in inputs if roles[name][0] == "text"]
-    if any(kind == "messages" or role == "completion" for kind, role in roles.values()):
+    if _has_responses(roles):
         _check_prompt(unused, roles)
     elif texts and any(role == "label" for _, role in roles.values()):
         _check_labeled_text(unused, texts)
@@ -122,29 +113,66 @@ def _varies_only_with(speakers: Sequence[str], column: Sequence[str]) -> bool:
 
 
 def find_flags(profiles: Profiles, roles: Roles, options: ReadOptions) -> InvalidDataError | None:
-    """Look for a column that marks some rows as unfit for training, such as `split=test` or `consent=no`.
+    """Look for columns that mark some rows as unfit for training, such as `split=test`, `consent=no` or `rating=bad`.
 
     Labels and texts are never taken for such flags, nor is a column that `--drop`, `--use` or `--skip-rows` names.
 
     Returns:
-        An error that describes the first such column, for the caller to raise or show. None if there is no such column.
+        An error that describes all such columns, for the caller to raise or show. None if there is no such column.
     """
     decided = {*options.drop, *options.use, *options.skipped_values()}
+    unused_scope = FlagScope.RESPONSE if _has_responses(roles) else FlagScope.UNUSED
+    suspects = bookkeeping.find_suspects(profiles)
+    flags: dict[str, list[str]] = {}
     for name, profile in profiles.items():
-        if name in decided or roles.get(name) not in (None, ("number", "input"), ("category", "input")):
+        kind, role = roles.get(name, ("text", "unused"))
+        is_table_input = role == "input" and kind in ("number", "category")
+        if name in decided or not (role == "unused" or is_table_input):
             continue
-        field = name.rpartition(".")[2]  # as in metadata.split
-        against = next((each for heading, each in _FLAGS.items() if column_names.matches(heading, field)), None)
-        marks = sorted(value for value in profile.names if against and re.fullmatch(against, value.lower()))
-        is_whole_split = column_names.matches(_SPLIT, field) and len(marks) == len(profile.names)
-        if marks and not is_whole_split:
-            skip = spell_option("--skip-rows", *(f"{name}={value}" for value in marks))
-            use = f", or {spell_option('--use', name)} to learn from the marks too" if name in roles else ""
-            return InvalidDataError(
-                f"column {name!r} marks rows with {abbreviate(marks)}, but they would count like all others",
-                remedy=f"pass {skip} to leave those rows out, or {spell_option('--drop', name)} to train on all{use}",
-            )
-    return None
+        scope = FlagScope.INPUT if is_table_input and name not in suspects else unused_scope
+        if against := row_flags.objections(name, profile.names, scope):
+            flags[name] = against
+        elif "" in profile.placeholders and row_flags.ticks_wanted_rows(name, profile.names):
+            flags[name] = [""]
+    if not flags:
+        return None
+    marks = [f"column {name!r} marks rows with {abbreviate(each) or 'an empty cell'}" for name, each in flags.items()]
+    return InvalidDataError(
+        f"{', and '.join(marks)}, but they would count like all others", remedy=_flag_remedy(flags, profiles, roles)
+    )
+
+
+def _flag_remedy(flags: dict[str, list[str]], profiles: Profiles, roles: Roles) -> str:
+    remedy = f"{_skipping_remedy(flags, profiles)} {spell_option('--drop', *flags)} to train on every row"
+    pair = [name for name, assigned in roles.items() if assigned in (("text", "prompt"), ("text", "completion"))]
+    first, *further = flags
+    if flags.keys() <= roles.keys():
+        remedy += f", or {spell_option('--use', *flags)} to learn from the marks too"
+    elif len(pair) == 2 and not further and len(profiles[first].names) > 1 and profiles[first].has_groups:
+        remedy += f", or {spell_option('--text', ','.join(pair))} {spell_option('--label', first)} to predict it"
+    return remedy
+
+
+def _skipping_remedy(flags: dict[str, list[str]], profiles: Profiles) -> str:
+    """Return the start of a remedy, which says how to leave out the marked rows if any others would remain."""
+    skipped = [f"{name}={value}" for name, against in flags.items() for value in against]
+    if len(skipped) > _MAX_SKIPPED_VALUES:  # a shortened list would let the other marked rows through
+        return "remove the unfit rows and that column, or pass"
+    for name, against in flags.items():
+        if profiles[name].names == set(against) and not profiles[name].placeholders:
+            choose = f"pass {spell_option('--skip-rows', f'{name}=VALUE')} for each value that marks an unfit row, or"
+            return choose if len(against) > 1 else "use other data, or pass"
+    return f"pass {spell_option('--skip-rows', *skipped)} to leave those rows out, or"
+
+
+def _has_responses(roles: Roles) -> bool:
+    has_target_text = any(kind == "messages" or role == "completion" for kind, role in roles.values())
+    return has_target_text and not _is_speech(roles)
+
+
+def _is_speech(roles: Roles) -> bool:
+    """Return whether the rows are recordings. A transcript depends on its recording alone, not on other columns."""
+    return ("audio", "input") in roles.values()
 
 
 def _check_table(unused: Profiles) -> None:

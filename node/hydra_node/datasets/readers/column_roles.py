@@ -6,7 +6,7 @@ from itertools import chain
 from hydra_node.datasets import audio
 from hydra_node.datasets.columns import Column, Kind, Role, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, no_effect_error, spell_option, unsupported_task_error
-from hydra_node.datasets.readers import ReadOptions, bookkeeping, labels
+from hydra_node.datasets.readers import ReadOptions, bookkeeping, labels, row_flags
 from hydra_node.datasets.readers.profile import ColumnProfile
 
 LABELS = (
@@ -27,6 +27,12 @@ POSSIBLE_LABELS = (labels.SCORE_NAMES, ("tags", "pos_tags", "upos", "categories"
 In a table with many columns, such a column is more likely the metadata of a text corpus.
 """
 _NARROW_TABLE = 3
+_SOURCES = ("source", "src", "source_text", "src_text", "source_sentence", "input_text", "input", "inputs")
+_DOCUMENTS = ("text", "article", "document", "dialogue")
+_TARGETS = (
+    *("target", "tgt", "target_text", "tgt_text", "target_sentence", "output_text", "targets"),
+    *("summary", "highlights", "translation"),
+)
 _TEXTS = ("text", "sentence", "tweet", "review", "content", "comment", "message", "utterance", "body", "document")
 _PAIRS = (
     ("sentence1", "sentence2"),
@@ -39,7 +45,8 @@ _PAIRS = (
     ("question", "answer"),
 )
 _SYSTEM_PROMPTS = ("system", "system_prompt", "system_message", "system_instruction", "sys_prompt")
-_TOOLS = ("tools", "functions")  # never trained on, but their nested fields must not be taken for texts
+_HISTORIES = ("history", "chat_history", "conversation_history")
+_TOOLS = ("tools", "functions")
 _PROMPTS = ("instruction", "context", "prompt", "user_prompt", "question", "problem", "query", "input")
 _SPEAKERS = ("user", "human")  # a prompt only if there is no other, because it may also name the author
 _COMPLETIONS = (("completion", "response", "output"), ("solution",), ("answer",), ("assistant", "reply"))
@@ -51,7 +58,7 @@ _OTHER_TASKS = {
     "extractive question answering": ({"context", "question", "answers"},),
 }
 _NAME_COLUMNS = "to train one of these on a table, name its columns with --text, --label, --prompt or --completion"
-WHOLE_COLUMNS = frozenset(chain(_PROMPTS, _SYSTEM_PROMPTS, _TOOLS, *_COMPLETIONS))
+WHOLE_COLUMNS = frozenset(chain(_PROMPTS, _SYSTEM_PROMPTS, _HISTORIES, _TOOLS, *_COMPLETIONS))
 """The names of the columns of prompts, tools and completions, whose nested objects are not flattened into columns."""
 FIND_FILES = "name a folder that holds the table and its files, each under the path or the name that the table gives"
 """The advice in the error for a table whose cells name photos or recordings that were not found."""
@@ -121,7 +128,7 @@ def _without_audio(
     if not (options.label or options.label_kind or options.text or options.image):
         roles = _generation(profiles, options)
         if roles:
-            return _system_prompt(profiles, roles) | roles
+            return _conversation_context(profiles, roles) | roles
     if options.prompt or options.completion or options.messages:
         raise InvalidDataError("--prompt, --completion and --messages cannot be combined with other column options")
     label = find_label(profiles, options)
@@ -235,31 +242,63 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     labeled = _named(profiles, LABELS[0])
     chats = [] if labeled else _named(profiles, ("messages", "conversations"))
     speakers = _named(profiles, _SPEAKERS) if _named(profiles, ("assistant",)) else []
-    prompts = _named(profiles, _PROMPTS) or speakers
+    prompts = _named(profiles, _PROMPTS) or speakers or _histories(profiles)
     if not chats and len(_named(profiles, ("prompt", "completion"))) != 2:
         has_response = any(_named(profiles, tier) for tier in _COMPLETIONS)
-        earlier_turns = prompts if has_response else []
+        earlier_turns = [*prompts, *_histories(profiles)] if has_response else []
         chats = [name for name in _of_kind(profiles, "messages") if name not in earlier_turns]
     if options.messages or (chats and not explicit):
         return _given(profiles, options.messages or _single(chats, "--messages"), "messages", "input")
-    if not explicit and (labeled or not prompts or _of_kind(profiles, "image")):
+    # A yes or no beside a prompt and its completion is a thumb up or down, as in TRL's unpaired preferences.
+    responses = [name for name in _named(profiles, _COMPLETIONS[0]) if profiles[name].kind != "number"]
+    if labeled and prompts and responses and row_flags.are_verdicts(profiles[labeled[0]].names):
+        labeled = []
+    if not explicit and (labeled or _of_kind(profiles, "image")):
         return {}
+    if not explicit and not prompts:
+        return _source_and_target(profiles)
     completion = options.completion or _one(profiles, _COMPLETIONS, "--completion")
     prompt = options.prompt or ",".join(name for name in prompts if name != completion)
     if prompt and completion:
         roles = _given(profiles, prompt, "text", "prompt") | _given(profiles, completion, "text", "completion")
-        for name in roles.keys() & _of_kind(profiles, "messages"):
+        for name in roles.keys() & {*_of_kind(profiles, "messages"), *_histories(profiles)}:
             roles[name] = "messages", roles[name][1]
         return roles
     if explicit:
         raise _unclear("the prompt or completion", profiles, "both --prompt and --completion")
-    return {}
+    return _source_and_target(profiles)
 
 
-def _system_prompt(profiles: Profiles, roles: Roles) -> Roles:
-    """Return the role of a system prompt, if one of the columns without `roles` holds that."""
-    others = [name for name in _of_kind(profiles, "text", "category") if name not in roles]
-    return dict.fromkeys(_named(others, _SYSTEM_PROMPTS)[:1], ("text", "system"))
+def _source_and_target(profiles: Profiles) -> Roles:
+    """Return the roles of a text and its translation or summary, if the data has them."""
+    strings = [name for name in _of_kind(profiles, "text", "category") if profiles[name].counts["word"]]
+    documents = _named(strings, _DOCUMENTS)
+    sources = documents or _named(strings, _SOURCES)  # next to a document, "source" says where it is from
+    targets = _named(strings, _TARGETS)
+    if not sources or not targets:
+        return {}
+    target = profiles[targets[0]]
+    is_varied = 2 * len(target.names) > min(target.max_names, target.counts["word"])
+    is_text = target.is_prose or (is_varied and not documents)
+    has_label = any(_named(profiles.keys() - {targets[0]}, tier) for tier in LABELS)
+    if has_label or target.has_lists or (targets[0].lower() == "target" and not is_text):
+        return {}
+    return {_single(sources, "--prompt"): ("text", "prompt"), _single(targets, "--completion"): ("text", "completion")}
+
+
+def _conversation_context(profiles: Profiles, roles: Roles) -> Roles:
+    """Return the roles of the further columns that precede a prompt: a system prompt, tools and earlier turns."""
+    others = {name: profile for name, profile in profiles.items() if name not in roles}
+    context: Roles = dict.fromkeys(
+        _named(_of_kind(others, "text", "category"), _SYSTEM_PROMPTS)[:1], ("text", "system")
+    )
+    context |= dict.fromkeys(_named(others, _TOOLS)[:1], ("text", "tools"))
+    return context | dict.fromkeys(_histories(others), ("messages", "prompt"))
+
+
+def _histories(profiles: Profiles) -> list[str]:
+    """Return the columns of earlier turns. A `history` that is no list, such as a patient's, is an ordinary text."""
+    return [name for name in _named(profiles, _HISTORIES) if all(each[0] == "[" for each in profiles[name].names)]
 
 
 def _inputs(profiles: Profiles, *, has_label: bool) -> Roles:

@@ -500,7 +500,7 @@ class Table:
             self.report(f"WARNING: {audio.VOICE_WARNING}")
         if column.kind == "number":
             self._check_separators(name)
-        if column.kind in ("text", "category") and column.role != "unused":
+        if column.kind in ("text", "category") and column.role not in ("unused", "tools"):
             for form in sorted(first.keys() & {"nested", "array", "messages", "image", "audio"}):
                 raise _invalid(first[form], name, "got a list, object or file instead of a single value")
 
@@ -590,7 +590,7 @@ class Table:
             spellings = ", ".join(map(repr, sorted(profile.placeholders & self.missing_spellings))) or "absent"
             facts.append(f"{gaps:,} missing ({spellings})")
         facts += _doubts_about_names(column, profile)
-        if column.kind == "text":
+        if column.kind == "text" and column.role != "tools":
             empty = self.count - profile.scalars - counts["placeholder"]
             facts.append(f"up to {profile.longest:,} bytes" + (f", {empty:,} empty" if empty else ""))
         if column.kind == "audio":

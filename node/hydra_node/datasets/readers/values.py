@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import audio, items, unicode
 from hydra_node.datasets.columns import Column, abbreviate
-from hydra_node.datasets.readers.conversations import to_messages
+from hydra_node.datasets.readers.conversations import to_messages, to_tools
 
 SINGLE_KINDS = ("category", "number", "text")
 """The kinds of columns whose cells hold one name or number."""
@@ -113,6 +113,8 @@ def converter(column: Column) -> Callable[[Any], Any]:
     The function returns None for a missing value where one is allowed, and raises ValueError or TypeError with the
     reason if the cell does not fit.
     """
+    if column.role == "tools":
+        return to_tools
     converters: dict[str, Callable[[Any], Any]] = {
         "text": to_text,
         "number": _to_number,

@@ -55,11 +55,13 @@ class UploadedRow(NamedTuple):
 def how_asked(policy: CampaignPolicy, column: Column) -> AskFrequency:
     """Return whether the gateway's form asks for a campaign's column for each item, once, or never.
 
-    It never asks for what the sponsor supplies. A column that the model does not use, such as a dialect, describes the
-    visitor and is asked once, unless the campaign collects the rows of a table.
+    It never asks for what the sponsor supplies, or for what precedes a question. A column that the model does not use,
+    such as a dialect, describes the visitor and is asked once, unless the campaign collects the rows of a table.
     """
     is_supplied = policy.prompts is not None and column.name in policy.prompts.columns
-    if is_supplied or column.role == "system":
+    has_question = any(each.role == "input" or (each.role, each.kind) == ("prompt", "text") for each in policy.columns)
+    is_history = has_question and (column.role, column.kind) == ("prompt", "messages")
+    if is_supplied or is_history or column.role in ("system", "tools"):
         return AskFrequency.NEVER
     collects_table = policy.view.modality == "tabular" and policy.prompts is None
     return AskFrequency.ONCE if column.role == "unused" and not collects_table else AskFrequency.EACH

@@ -16,7 +16,7 @@ import tokenizers
 
 from hydra_node.compute.pretrained import translate_library_errors
 from hydra_node.datasets.columns import abbreviate
-from hydra_node.models.recipe import ORIGINAL_TEMPLATE_FILE, SETTINGS, TEMPLATE_FILE, VOCABULARIES
+from hydra_node.models.recipe import ORIGINAL_TEMPLATE_FILE, ORIGINAL_TOOLS_FILE, SETTINGS, TEMPLATE_FILE, VOCABULARIES
 from hydra_node.system import filesystem
 
 # Only text can name a file, a repository or a kernel, so text is kept only where it is known to do no such thing.
@@ -119,8 +119,11 @@ def _has_text(value: object) -> bool:
 
 def _set_template_aside(template: Any, folder: Path) -> None:
     """Save a stranger's chat template where no library reads it. It is a program, which may never end."""
-    if isinstance(template, list):  # several named ones
-        template = next((each["template"] for each in template if each["name"] == "default"), None)
+    if isinstance(template, list):  # several named ones, of which transformers chooses between these two
+        named = {each["name"]: each["template"] for each in template}
+        template = named.get("default")
+        if "tool_use" in named:
+            (folder / ORIGINAL_TOOLS_FILE).write_text(named["tool_use"], encoding="utf-8", newline="\n")
     if not template:
         return
     # Without any template, a later job or evaluation would silently format conversations in another way.

@@ -79,7 +79,7 @@ def check_prompt_columns(columns: Sequence[Column], supplied: Collection[str]) -
     Raises:
         InvalidPolicyError: The prompts have an unknown column, no column that is trained on, or all of those.
     """
-    trained = [column.name for column in columns if column.role not in ("unused", "system")]
+    trained = [column.name for column in columns if column.role not in ("unused", "system", "tools")]
     names = set(supplied)
     if names.isdisjoint(trained) or not names <= {column.name for column in columns}:
         raise InvalidPolicyError(

@@ -32,6 +32,7 @@ _KINDS_BY_ROLE = {
     "prompt": {"text", "messages"},
     "completion": {"text", "messages"},
     "system": {"text"},
+    "tools": {"text"},
     "unused": {"category", "number"},
 }
 
@@ -214,11 +215,11 @@ class RowView:
         return _lines(prompt), _lines(reply)
 
     def system_prompts(self, item: Item) -> set[str]:
-        """Return the system prompts of a chat item. Jobs train on them, but the scorer's checks do not read them."""
-        columns = [each for each in self.columns if each.kind == "messages" or each.role == "system"]
+        """Return a chat item's system prompts and lists of tools. Jobs train on them, but no check reads them."""
+        columns = [each for each in self.columns if each.kind == "messages" or each.role in ("system", "tools")]
         if not columns:
             return set()
-        return {text for role, text in _turns(columns, self.cells(item)) if text and role == "system"}
+        return {text for role, text in _turns(columns, self.cells(item)) if text and role in ("system", "tools")}
 
     def pixels(self, item: Item) -> NDArray[np.uint8]:
         """Return an item's image as an array of bytes, resized to `image_shape`."""
@@ -273,8 +274,8 @@ def _turns(columns: Sequence[Column], values: Cells) -> Iterator[tuple[str, str]
 
 def message_text(message: ChatMessage) -> str:
     """Return a chat message's content and any further fields as one text, since a model may be shown them all."""
-    fields = [str(value) for name, value in message.items() if name != "role" and value]
-    return "\n".join(fields)
+    fields = [value for name, value in message.items() if name != "role" and value]
+    return "\n".join(each if isinstance(each, str) else msgspec.json.encode(each).decode() for each in fields)
 
 
 def _lines(texts: Iterable[str]) -> str:

@@ -170,6 +170,8 @@ def _limit(table: Table, column: Column, column_count: int) -> int:
         return min(max(math.ceil(seconds), MIN_RECORDING_SECONDS), audio.MAX_SECONDS) * audio.SAMPLE_RATE
     profile = table.profiles[column.name]
     longest, most_characters = profile.longest, profile.most_characters
+    if column.role == "tools":  # a profile does not measure lists
+        longest = most_characters = max(len(row[column.name].encode()) for _, row in table.rows({column.name: column}))
     characters = _HEADROOM * max([1, most_characters, *map(len, column.names)])
     if column.kind == "category":
         characters = max(characters, MIN_NAME_CHARACTERS)
@@ -255,7 +257,7 @@ def _match_columns(table: Table, columns: Sequence[Column]) -> dict[str, Column]
     matched: dict[str, Column] = {}
     per_role = Counter(column.role for column in columns)
     for column in columns:
-        may_be_absent = column.role in ("unused", "system")
+        may_be_absent = column.role in ("unused", "system", "tools")
         is_alone = per_role[column.role] == 1
         name = column_roles.source_name(table.profiles, table.options, column, alone=is_alone)
         if may_be_absent and (name not in table.profiles or name in matched):

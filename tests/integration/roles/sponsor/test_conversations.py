@@ -22,19 +22,25 @@ from hydra_node.models.options import TrainingOptions
 from tests.support.training.pretrained import CHAT_TEMPLATE, save_model
 
 # Each template marks its responses with [[ and ]], which become generation tags or nothing.
+CALLS = "{% for c in m.tool_calls or [] %}{{ c.function | tojson }}{% endfor %}"
 HEADERS = (
-    "{{ bos_token }}{% for m in messages %}<turn>{{ m.role }}:"
-    "{% if m.role == 'assistant' %}[[{{ m.reasoning_content }}{{ m.content | trim }}"
-    "<end>]]{% else %}{{ m.content }}<end>{% endif %}{% endfor %}"
+    "{{ bos_token }}{{ tools | tojson if tools }}{% for m in messages %}<turn>{{ m.role }}:"
+    "{% if m.role == 'assistant' %}[[{{ m.reasoning_content }}{{ m.content | trim }}" + CALLS + ""
+    "{{ '<wait>' if m.tool_calls else '<end>' }}]]{% else %}{{ m.content }}<end>{% endif %}{% endfor %}"
     "{{ '<turn>assistant:' if add_generation_prompt }}"
 )
 BRACKETS = (
-    "{% for m in messages %}{% if m.role == 'assistant' %}[[ {{ m.content }}"
+    "{{ tools | tojson if tools }}{% for m in messages %}{% if m.role == 'assistant' %}[[ {{ m.content }}" + CALLS + ""
     "{{ eos_token }}]]{% else %}{{ bos_token }}({{ m.content }}){% endif %}{% endfor %}"
 )
 FORGETS_REASONING = HEADERS.replace("m.reasoning_content", "m.reasoning_content if loop.last")
 REWRITES_PROMPT = BRACKETS.replace("({{ m.content }})", "({{ 'Now: ' if loop.last }}{{ m.content }})")
 OPENS_REASONING = HEADERS.replace("'<turn>assistant:'", "'<turn>assistant:<think>'")
+
+SCHEMA = {"name": "tide", "parameters": {"type": "object"}}
+TOOLS = [{"type": "function", "function": SCHEMA}]
+CALL = {"name": "tide", "arguments": {"port": "Cádiz"}}
+WRITTEN_CALL = CALL | {"arguments": json.dumps(CALL["arguments"])}
 
 
 def turn(role, content, **more):
@@ -42,6 +48,24 @@ def turn(role, content, **more):
 
 
 CHAT = [turn("system", "Be kind."), turn("user", "Sail?"), turn("assistant", "Later. ")]
+
+
+def with_call(**fields):
+    return [*CHAT[:2], {"role": "assistant", **fields}, turn("tool", "low"), CHAT[2]]
+
+
+TOOL_USE = with_call(content="", tool_calls=[{"type": "function", "function": CALL}])
+SHAREGPT = {"human": "Sail?", "function_call": json.dumps(CALL), "observation": "low", "gpt": "Later. "}
+FORMATS = [
+    {"messages": with_call(content=None, tool_calls=[{"id": "1", "function": WRITTEN_CALL}]), "tools": TOOLS},
+    {"messages": with_call(function_call=WRITTEN_CALL), "functions": [SCHEMA]},
+    {"prompt": TOOL_USE[1:2], "completion": TOOL_USE[2:], "system": "Be kind.", "tools": TOOLS},
+    {
+        "conversations": [{"from": speaker, "value": text} for speaker, text in SHAREGPT.items()],
+        "system": "Be kind.",
+        "tools": json.dumps([SCHEMA]),
+    },
+]
 REASONING = [
     turn("user", "a?"),
     turn("assistant", "A", reasoning_content="hm,"),
@@ -68,7 +92,7 @@ class Sponsor:
         self.model = save_model("llama", self.folder / "model", vocab_size=400, max_position_embeddings=512, **config)
         (self.model / "chat_template.jinja").unlink(missing_ok=True)
         self.tokenizer = tokenizer = transformers.AutoTokenizer.from_pretrained(self.model, bos_token="<s>")
-        tokenizer.add_tokens(["<turn>", "<end>"], special_tokens=True)
+        tokenizer.add_tokens(["<turn>", "<end>", "<wait>"], special_tokens=True)
         special = [("<s>", tokenizer.bos_token_id), ("</s>", tokenizer.eos_token_id)]
         tokenizer.backend_tokenizer.post_processor = TemplateProcessing(single=adds, special_tokens=special)
         tokenizer.chat_template = template
@@ -95,9 +119,9 @@ class Sponsor:
     def targets(self, row):
         return [self.tokenizer.decode(list(compress(*sample))) for sample in self.samples(row)]
 
-    def expected(self, template, messages):
+    def expected(self, template, messages, tools=None):
         encoded = self.tokenizer.apply_chat_template(
-            messages, chat_template=tagged(template), return_assistant_tokens_mask=True
+            messages, tools=tools, chat_template=tagged(template), return_assistant_tokens_mask=True
         )
         return encoded["input_ids"], encoded["assistant_masks"]
 
@@ -114,23 +138,31 @@ def sponsor(ipfs, tmp_path):
 def test_tokens_and_masks_are_those_of_transformers(sponsor, template, mark):
     sponsor.save(mark(template))
     assert sponsor.samples({"messages": CHAT}) == [sponsor.expected(template, CHAT)]
+    assert sponsor.samples(FORMATS[0]) == [sponsor.expected(template, TOOL_USE, TOOLS)]
     assert sponsor.samples({"messages": REASONING}) == [sponsor.expected(template, REASONING)]
 
 
+@pytest.mark.parametrize("row", FORMATS)
+def test_every_format_of_tool_calls_is_trained_or_refused_alike(sponsor, row):
+    sponsor.save(CHAT_TEMPLATE)
+    with pytest.raises(HydraError, match="leaves out a tool call"):
+        sponsor.draft([row])
+    sponsor.save({"default": CHAT_TEMPLATE, "tool_use": untagged(HEADERS)})
+    assert sponsor.samples(row) == [sponsor.expected(HEADERS, TOOL_USE, TOOLS)]
+    assert "the exported model also stops at '<wait>', which ends a response" in sponsor.notes
+
+
 @pytest.mark.parametrize(
-    "message",
+    ("written", "instead", "part"),
     [
-        turn("assistant", None, tool_calls=[{"function": {"name": "tide"}}]),
-        turn("assistant", "Wait.", function_call={"name": "tide"}),
-        turn("tool", "low"),
-        {"from": "function_call", "value": '{"name": "tide"}'},
+        ("{{ m.content }}<end>", "{{ m.content if m.role != 'tool' }}<end>", "a tool's result"),
+        ("{{ tools | tojson if tools }}", "", "the list of tools"),
     ],
 )
-def test_the_use_of_a_tool_is_refused(sponsor, message):
-    sponsor.save(CHAT_TEMPLATE)
-    tools = [{"type": "function", "function": {"name": "tide", "description": "Look up the tide in a port."}}]
-    with pytest.raises(HydraError, match="message 3: it uses a tool"):
-        sponsor.draft([{"messages": [*CHAT[:2], message, CHAT[2]], "tools": tools}])
+def test_a_template_that_hides_what_a_response_depends_on_is_refused(sponsor, written, instead, part):
+    sponsor.save(untagged(HEADERS.replace(written, instead)))
+    with pytest.raises(HydraError, match=f"leaves out {part}"):
+        sponsor.draft(FORMATS[:1])
 
 
 @pytest.mark.parametrize("mark", [tagged, untagged])
@@ -153,8 +185,10 @@ def test_a_turn_that_the_template_later_rewrites_is_its_own_sample(sponsor):
     assert sponsor.targets({"messages": REASONING}) == ["hm,A<end>", "so,B<end>"]
 
 
-def test_a_model_without_a_template_learns_reasoning(sponsor):
+def test_a_model_without_a_template_learns_calls_and_reasoning(sponsor):
     sponsor.save(None)
+    call = json.dumps(CALL, ensure_ascii=False)
+    assert sponsor.targets(FORMATS[0]) == [f"<tool_call>{call}</tool_call></s>Later. </s>"]
     assert sponsor.targets({"messages": REASONING[:2]}) == ["<think>hm,</think>A</s>"]
 
 
@@ -168,7 +202,8 @@ def test_a_text_has_one_bos_and_one_eos_token(sponsor, adds):
 
 
 def test_conversations_survive_parquet(sponsor, tmp_path):
-    rows = [{"messages": REASONING[:2]}, {"messages": CHAT}]
+    other = with_call(content="", tool_calls=[{"type": "function", "function": CALL | {"arguments": {"day": 2}}}])
+    rows = [{"messages": each} for each in (REASONING[:2], CHAT, TOOL_USE, other)]
     pq.write_table(pa.Table.from_pylist(rows), tmp_path / "in.parquet")
     exporting.export_parquet(sponsor.read(tmp_path / "in.parquet"), tmp_path / "out.parquet")
     assert list(sponsor.read(tmp_path / "out.parquet")) == rows
@@ -207,7 +242,13 @@ EARLIER = [turn("user", "Hi"), turn("assistant", "Ho")]
     [
         ({"instruction": "A", "input": "B", "output": "C"}, ""),
         ({"instruction": "A", "context": "B", "response": "C", "category": "qa"}, ""),
-        ({"question": "A\n\nB", "answer": "C"}, ""),
+        ({"question": "A\n\nB", "answer": "C", "history": []}, ""),
+        ({"prompt": "A\n\nB", "completion": "C", "label": True}, ""),
+        ({"source": "A\n\nB", "target": "C"}, ""),
+        *(
+            ({"query": "A\n\nB", "response": "C", "history": history}, "<user>Hi</s><assistant>Ho</s>")
+            for history in ([["Hi", "Ho"]], EARLIER, [EARLIER[0], EARLIER[1] | {"weight": 0}])
+        ),
         ({"User": "A\n\nB", "Assistant": "C"}, ""),
         ({"thread": [{"role": "prompter", "text": "A\n\nB"}, {"role": "assistant", "text": "C", "weight": 1}]}, ""),
         ({"prompt": [*EARLIER, turn("user", "A\n\nB")], "response": "C"}, "<user>Hi</s><assistant>Ho</s>"),

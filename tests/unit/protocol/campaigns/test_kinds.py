@@ -27,6 +27,7 @@ WORDS = (
     "the river rose after heavy rain and farmers moved their cattle to higher ground while children walked home "
     "from school along a muddy road because no bus could cross that old wooden bridge near our market this morning"
 )
+CALL = {"type": "function", "function": {"name": "level", "arguments": {"river": "Nile", "days": 2.5}}}
 
 
 def sentence(n: int) -> str:
@@ -48,6 +49,7 @@ CHECKED: dict[str, Callable[[int], dict]] = {
     "unlabeled": lambda n: {"text": sentence(n)},
     "pairs": lambda n: {"system": "Be brief.", "prompt": sentence(n), "completion": f"yes, {sentence(n)}"},
     "chats": lambda n: {"messages": chat(n)},
+    "tools": lambda n: {"messages": chat(n, tool_calls=[CALL]), "tools": [{"name": "level"}]},
 }
 
 

@@ -1,15 +1,18 @@
 """Turn dataset rows into chat messages, and tokenize them so that only the assistant's responses are learned."""
 
+import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from hydra_node.datasets.columns import ChatMessage, Column, Role, Row, with_role
+from hydra_node.models.options import InvalidRequestError
 
 PLAIN_CHAT_TEMPLATE = (
-    "{{ bos_token or '' }}"
+    "{{ bos_token or '' }}{{ 'Tools:\n' ~ tools | tojson ~ '\n' if tools }}"
     "{% for message in messages %}{{ message.role | capitalize }}:\n"
     "{{ '<think>' ~ message.reasoning_content ~ '</think>' if message.reasoning_content }}{{ message.content }}"
+    "{% for call in message.tool_calls or [] %}<tool_call>{{ call.function | tojson }}</tool_call>{% endfor %}"
     "{{ eos_token if message.role == 'assistant' else '\n' }}{% endfor %}"
     "{{ 'Assistant:\n' if add_generation_prompt }}"
 )
@@ -34,11 +37,13 @@ class Conversation:
         messages: The messages, which end with a response of the assistant.
         context: The number of first messages that are only a prompt. Responses among them, such as a wrong answer to
             correct, do not count toward the loss.
+        tools: The JSON schemas of the tools that the assistant may call, if any.
     """
 
     tokenizer: Any
     messages: Sequence[ChatMessage]
     context: int = 0
+    tools: list[Any] | None = None
 
     def text(self, **options: bool) -> str:
         """Return the conversation as the chat template formats it. `options` are passed to `apply_chat_template`."""
@@ -74,6 +79,29 @@ class Conversation:
                 yield MaskedTokens(ids, [False] * start + response)
         yield MaskedTokens(whole, is_target)
 
+    def check_tools(self) -> None:
+        """Raise InvalidRequestError if the chat template leaves out a call of a tool, its result, or the list of tools.
+
+        Templates ignore what they do not know. The model would learn to answer with nothing, or to invent results.
+        """
+        for index, message in enumerate(self.messages):
+            if "tool_calls" in message:
+                *earlier, last = message["tool_calls"]  # some templates write only the first
+                renamed = last | {"function": last["function"] | {"name": PROBE}}
+                if not self._depends_on(index, tool_calls=[*earlier, renamed]):
+                    raise _omission_error("a tool call")
+            if message["role"] == "tool" and not self._depends_on(index, content=PROBE):
+                raise _omission_error("a tool's result")
+        if self.tools and self.text() == replace(self, tools=None).text():
+            raise _omission_error("the list of tools", ", or --drop that column")
+
+    def _depends_on(self, index: int, **changes: Any) -> bool:
+        """Return whether changing a message changes the first sequence of `encode` that should contain it."""
+        end = 1 + response_indices(self.messages, max(index, self.context))[0]
+        changed = list(self.messages[:end])
+        changed[index] = cast(ChatMessage, changed[index] | changes)
+        return replace(self, messages=changed).text() != self.first(end).text()
+
     def _response_start(self, turn: int, ids: list[int]) -> int:
         """Return where a response begins among the `ids` of the conversation that it ends."""
         prompt = self.first(turn).ids(add_generation_prompt=True)
@@ -87,7 +115,14 @@ class Conversation:
         return next(starts, latest)
 
     def _apply(self, **options: bool) -> Any:
-        return self.tokenizer.apply_chat_template(self.messages, **options)
+        return self.tokenizer.apply_chat_template(self.messages, tools=self.tools, **options)
+
+
+def _omission_error(part: str, alternative: str = "") -> InvalidRequestError:
+    return InvalidRequestError(
+        f"the model's chat template leaves out {part}",
+        remedy=f"choose a --model whose template supports tools, or one without a template{alternative}",
+    )
 
 
 def response_indices(messages: Sequence[ChatMessage], start: int = 0) -> list[int]:
@@ -106,10 +141,12 @@ class Dialogue(NamedTuple):
     Attributes:
         prompt: The messages that the model only reads, even those of the assistant.
         completion: The messages that follow, of which the model learns the assistant's. Empty without a response.
+        tools: The JSON schemas of the tools that the assistant may call, if any.
     """
 
     prompt: list[ChatMessage]
     completion: list[ChatMessage]
+    tools: list[Any] | None
 
     def as_texts(self) -> tuple[str, str]:
         """Return the prompt and the completion without their roles, for a model that has no chat template."""
@@ -142,7 +179,8 @@ def to_dialogue(columns: Sequence[Column], row: Row) -> Dialogue:
     if system["content"] and system not in (prompt or completion)[:1]:
         prompt.insert(0, system)
 
-    return Dialogue(prompt, completion)
+    tools = next(filter(None, cells("tools", "text")), None)
+    return Dialogue(prompt, completion, json.loads(tools) if tools else None)
 
 
 def _join(texts: Sequence[str | None]) -> str:

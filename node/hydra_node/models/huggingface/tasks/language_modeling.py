@@ -150,7 +150,7 @@ class LanguageModeling(TextPreprocessor):
         This also sets the tokens at which the exported model stops generating, so that it writes only one response.
         """
         used = [column for column in self.columns if column.role != "unused"]
-        needs_template = any(column.kind == "messages" for column in used)
+        needs_template = any(column.kind == "messages" or column.role == "tools" for column in used)
         self._is_plain_text = not (needs_template or with_role(used, "completion"))
         if self._is_plain_text:
             [self._text] = self._select(("text",))
@@ -160,6 +160,7 @@ class LanguageModeling(TextPreprocessor):
         added = self.processor.added_tokens_decoder
         self._markers = {token: each.content for token, each in added.items() if each.content.strip()}
         self._marker_targets = Counter[int]()
+        self._has_tool_calls = False
         if needs_template and not self.processor.chat_template:
             self.note("the model has no chat template; using a plain one, which is exported with the model")
             self.processor.chat_template = PLAIN_CHAT_TEMPLATE
@@ -210,6 +211,17 @@ class LanguageModeling(TextPreprocessor):
         else:
             self.note("WARNING: the chat template's responses end with no special token, so the model may never stop")
 
+    def _stop_after_tool_calls(self, conversation: Conversation) -> None:
+        """Make generation stop at the token that ends a call of a tool, which in some templates is one of its own."""
+        calls = [index for index, message in enumerate(conversation.messages) if "tool_calls" in message]
+        if not calls or self._has_tool_calls:
+            return
+        self._has_tool_calls = True
+        text = conversation.first(calls[0] + 1).text().rstrip()
+        last = self.processor(text, add_special_tokens=False)["input_ids"][-1]
+        if last in self._markers and self.processor.added_tokens_decoder[last].special:
+            self._stop_at(last)
+
     def _stop_at(self, token: int) -> None:
         generation = self.model.generation_config
         stops = [] if generation.eos_token_id is None else np.ravel(generation.eos_token_id).tolist()
@@ -251,7 +263,9 @@ class LanguageModeling(TextPreprocessor):
         if not turns:
             self.changes["skipped because no assistant message follows a prompt"] += 1
             return
-        conversation = Conversation(self.processor, messages[: turns[-1] + 1], prompt_length)
+        conversation = Conversation(self.processor, messages[: turns[-1] + 1], prompt_length, dialogue.tools)
+        conversation.check_tools()
+        self._stop_after_tool_calls(conversation)
         for tokens in conversation.encode():
             if not any(tokens.is_target):
                 raise InvalidRequestError("the model's chat template marks no token as part of the response")
