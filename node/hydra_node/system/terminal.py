@@ -14,6 +14,11 @@ from typing import Any
 _PLAIN_ON_WINDOWS = re.compile(r"[\w+=:./\\-]+")
 # What PowerShell or cmd acts on even between double quotes, or what ends them. No way of escaping it suits both.
 _ACTIVE_ON_WINDOWS = re.compile(r'[$`"\u201c-\u201e\r\n]|%(?!\Z)|\\\Z')
+_BYTE_ORDER_MARKS = {
+    "utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),  # first, since one of its marks starts like one of UTF-16
+    "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
+    "utf-8-sig": (codecs.BOM_UTF8,),
+}
 
 
 class _WindowsPipe(io.FileIO):
@@ -83,13 +88,13 @@ def shell_command(command: Iterable[str | Path]) -> str:
     return " ".join(map(quote, command))
 
 
-def encoding_of(data: bytes) -> str:
+def encoding_of(data: bytes, given: str = "") -> str:
     """Return the name of the codec for decoding a text file that the user made, given its first bytes.
 
-    It is UTF-8, unless a byte order mark says UTF-16. Windows PowerShell's `>` writes UTF-16, and some editors put a
-    mark before UTF-8. Both codecs remove the mark.
+    A byte order mark decides, and the codec removes it. Windows PowerShell's `>` writes UTF-16, and some editors put a
+    mark before UTF-8. A file without a mark is in the encoding that the user has `given`, or else in UTF-8.
     """
-    return "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+    return next((name for name, marks in _BYTE_ORDER_MARKS.items() if data.startswith(marks)), given or "utf-8-sig")
 
 
 def format_number(value: float, sign: str = "-") -> str:

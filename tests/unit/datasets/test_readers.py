@@ -78,7 +78,6 @@ VALID: dict[str, tuple] = {
     "real_na.csv": ("text,label\nNA,None\nnull,NA\n", {"text": ["NA", "null"], "label": ["None", "NA"]}),
     "missing_na.csv": ("a,b,sex,label\n1.5,NA,NA,0\n3,1,f,1\n", A | {"b": [None, 1], "sex": [None, "f"]}),
     "late_float.csv": ("a,y\n" + "1,x\n" * 2000 + "1.5,x\n", {"a": [1] * 2000 + [1.5], "y": ["x"] * 2001}),
-    "windows.csv": ("text\ncafé €\n".encode("cp1252"), {"text": ["café €"]}),
     "utf16.csv": (CSV.decode().replace(",", "\t").encode("utf-16"), A),
     "unescaped.tsv": ('text\ty\n"a\t0\nb"\t1\n', {"text": ['"a', 'b"'], "y": ["0", "1"]}),
     "escaped.tsv": ('text\ty\n"a\nb"\t0\n"c ""d"""\t1\n', {"text": ["a\nb", 'c "d"'], "y": ["0", "1"]}),
@@ -135,6 +134,8 @@ INVALID: dict[str, tuple] = {
     "open_quote.csv": ('label,text\n0,"a\n1,b\n', "line 2"),
     "duplicate.csv": ("a,a,label\n1,2,0\n", "duplicate column 'a'"),
     "damaged.csv": ("text\né\n".encode() + b"\xff\n", "line 3: invalid UTF-8"),
+    "windows.csv": ("text\ncafé €\n".encode("cp1252"), "line 2: invalid UTF-8.*cp1252"),
+    "wrapped.json": ('{"version": 1, "data": [{"text": "a"}, {"text": "b"}]}', "its field 'data'.*save only that list"),
     "cyrillic.csv": ("text\nпривет\n".encode("cp1251"), "--encoding"),
     "empty.csv": ("", "no rows"),
     "unlabeled.csv": ("a,b\n1,2\n", "--label"),
@@ -287,13 +288,6 @@ def test_unlabeled_rows_are_left_out_on_request(tmp_path):
         create(path)
     data, report = create(path, skip_unlabeled=True)
     assert named_values(data) == A and "left out 2 row(s) without a label" in report
-
-
-def test_a_guessed_encoding_is_shown_and_a_given_one_spares_utf8(tmp_path):
-    text = "text\njakość\n"
-    write_files(tmp_path, {"a.csv": text.encode("cp1250"), "b.csv": text})
-    assert "jakoœæ; if they look wrong, pass --encoding" in create(tmp_path)[1]
-    assert named_values(create(tmp_path, encoding="cp1250")[0]) == {"text": ["jakość"] * 2}
 
 
 def test_further_pages_of_an_image_are_reported(tmp_path):

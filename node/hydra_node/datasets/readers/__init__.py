@@ -2,8 +2,9 @@
 
 Start with `table.open_table`, which makes one pass to infer the columns and another to convert the rows.
 
-1. `sources` finds the files, after `archives` has unpacked them. `formats` and `excel` parse them into untyped records,
-   `records` flattens those, and `media` loads the photos and recordings that their cells name.
+1. `sources` finds the files, after `archives` has unpacked them. `formats` parses them into untyped records, with
+   `files` for decoding, `delimited` and `excel` for rows, and `headers` for the columns' names. `records` flattens the
+   records. `media` loads the photos and recordings that their cells name, which `file_lookup` finds and `parts` cuts.
 2. `profile` summarizes each column. From that and from their `column_names`, `column_roles` and `labels` infer what the
    columns mean. `bookkeeping` recognizes IDs and timestamps, and `column_checks` refuses a doubtful guess.
 3. `values` and `conversations` convert the cells. Before rows are published, `personal_data` searches them, and
@@ -57,7 +58,7 @@ class ReadOptions(Options):
     sheet: str = ""
     """Sheet of an Excel file. Default: the first that has a table."""
     encoding: str = ""
-    """Encoding of text files. Default: detected."""
+    """Encoding of text files that have no byte order mark. Default: UTF-8."""
     scale: Annotated[float | None, Meta(gt=0)] = None
     """Divide arrays and numbers by this. Default: keep arrays, and standardize numbers."""
     skip_unlabeled: bool = False

@@ -15,7 +15,6 @@ from hydra_node.datasets.readers import Report, archives
 SUFFIXES = (".xlsx", ".xlsm")
 MAX_UNPACKED_BYTES = 512 * 1024 * 1024
 _MAX_ROWS = 1 << 20  # as in Excel
-_TITLE_ROWS = 10
 _PADDED = re.compile("0{1,255}")  # Excel allows no longer format, which would inflate every cell that uses it
 _AS_CSV = "save the sheet as CSV"
 
@@ -39,9 +38,9 @@ def unpacked_bytes(path: Path) -> int:
 
 
 def read_rows(path: Path, sheet_name: str, report: Report) -> Generator[NumberedRow]:
-    """Yield the number and the values of the header and of each nonempty row of an Excel sheet.
+    """Yield the number and the values of each nonempty row of an Excel sheet.
 
-    Without a `sheet_name`, the first visible sheet that has a table is read. A title above the header is left out.
+    Without a `sheet_name`, the first visible sheet that has a table is read.
 
     Raises:
         ValueError: The sheet does not exist or is too large, or a formula has no saved result.
@@ -54,22 +53,14 @@ def read_rows(path: Path, sheet_name: str, report: Report) -> Generator[Numbered
         visible = [sheet.title for sheet in book.worksheets if sheet.sheet_state == "visible"]
         for title in [sheet_name] if sheet_name else visible:
             rows = stack.enter_context(closing(_filled_rows(path, book[title])))
-            top = list(islice(rows, _TITLE_ROWS))
+            top = list(islice(rows, 2))
             if len(top) < 2:
                 continue
             others = [name for name in book.sheetnames if name != title]
             if others and not sheet_name:
                 report(f"reading the sheet {title!r}, but not {abbreviate(others)}; see --sheet")
-            header = next((index for index, (_, values) in enumerate(top[:-1]) if _is_header(values, top[-1][1])), 0)
-            if header:
-                report(f"left out the title above row {top[header][0]}")
-            yield from chain(top[header:], rows)
+            yield from chain(top, rows)
             return
-
-
-def _is_header(values: list[Any], later_row: list[Any]) -> bool:
-    """Return whether a row can be a table's header. A single cell above a wider table is its title instead."""
-    return len(values) - values.count(None) > 1 or len(values) >= len(later_row)
 
 
 @contextmanager

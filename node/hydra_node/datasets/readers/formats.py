@@ -1,24 +1,21 @@
 """Parsers that stream a file as untyped records, each with its location for error messages."""
 
-import codecs
-import csv
 import json
 import re
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing, suppress
-from dataclasses import dataclass, field
-from functools import cached_property, partial
-from itertools import islice, zip_longest
+from contextlib import closing
+from itertools import chain, islice, zip_longest
 from pathlib import Path
 from typing import Any
 
 import numpy as np
+import pyarrow as pa
 import pyarrow.parquet as pq
 
-from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import Report, archives, excel
+from hydra_node.datasets.readers import archives, delimited, excel, headers, records
+from hydra_node.datasets.readers.files import File
 from hydra_node.datasets.readers.values import to_text
 from hydra_node.system import file_names
 
@@ -28,148 +25,34 @@ TEXT_CHARACTERS = 16_384
 _BUFFER_BYTES = 1024 * 1024
 _MAX_BATCH_BYTES = 1 << 30
 _MAX_PARQUET_RATIO = 2000  # dictionaries store a repeated value, such as a system prompt, only once
-_BOMS = {"utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)}
-_NAME_ENCODING = "pass --encoding, such as cp1250 (Central European), cp1251 (Cyrillic), cp932, cp949 or gbk"
-_ACCENTED_WORD = re.compile(rb"[A-Za-z]{0,12}+[\x80-\xff][A-Za-z\x80-\xff]{0,12}")
-_SHOWN_WORDS = 6
-_COMMON_VOICE_HEADER = "client_id\tpath\t"
-_STRAY_QUOTE = re.compile(r'(?:^|\t)(?!"(?:[^"\t]|"")*+"(?:[\t\r\n]|$))"')
+_FIRST_LINES = 200  # by which a list of sentences is told from a table
+_NOT_SPACE = re.compile(r"\S")
 
 Records = Iterator[tuple[str, dict[str, Any]]]
 
-csv.field_size_limit(MAX_ROW_BYTES)
-
-
-@dataclass
-class SourceContext:
-    """The settings and findings that the parsers of all files in one data source share.
-
-    Attributes:
-        report: Receives a line for each thing that a parser assumes or leaves out.
-        encoding: The text encoding that the user has given, or "" to detect it.
-        sheet: The Excel sheet that the user has named, or "".
-        names: The class names that the files themselves declare, by column.
-        decimal_comma: Whether a CSV file is delimited by semicolons, which suggests that numbers have decimal commas.
-    """
-
-    report: Report
-    encoding: str
-    sheet: str
-    names: dict[str, tuple[str, ...]] = field(default_factory=dict)
-    decimal_comma: bool = False
-
-
-@dataclass
-class File:
-    """One uncompressed data file to parse. It lies at `path`, and messages call it by the user's `name` for it."""
-
-    path: Path
-    name: str
-    context: SourceContext
-
-    def lines(self, newline: str = "") -> Iterator[str]:
-        """Yield the file's lines as text, with their original endings. Raises ValueError for a huge line."""
-        with self.path.open(encoding=self.encoding, newline=newline) as file:
-            for line in iter(partial(file.readline, MAX_ROW_BYTES), ""):
-                if len(line) == MAX_ROW_BYTES:
-                    raise ValueError(f"a line exceeds {MAX_ROW_BYTES:,} characters")
-                yield line
-
-    @cached_property
-    def encoding(self) -> str:
-        """The file's text encoding: Unicode if it evidently is, or else the one that the user gave, or else
-        Windows-1252.
-        """
-        given = self.context.encoding
-        with self.path.open("rb") as file:
-            marked = next((name for name, marks in _BOMS.items() if file.peek(4).startswith(marks)), "")
-            if marked and given:
-                self.context.report(f"{self.name} is marked as {marked}, which takes precedence over --encoding")
-            if marked:
-                return marked
-            if not given and any(set(file.peek(16)[first:16:2]) == {0} for first in (0, 1)):
-                raise InvalidDataError(
-                    f"{self.name} appears to be UTF-16 without a byte order mark",
-                    remedy="pass --encoding utf-16-le (or utf-16-be), or convert it",
-                )
-            decoder = codecs.getincrementaldecoder("utf-8")()
-            line = 1
-            only_ascii = True
-            try:
-                while chunk := file.read(_BUFFER_BYTES):
-                    only_ascii &= decoder.decode(chunk, final=not file.peek(1)).isascii()
-                    line += chunk.count(b"\n")
-            except UnicodeDecodeError as error:
-                line += chunk.count(b"\n", 0, error.start)
-                return given or self._assume_western(chunk, line, follows_ascii=only_ascii)
-        if given and only_ascii:
-            return given
-        # One --encoding serves all files of a command, and other encodings hardly ever form valid UTF-8.
-        if given and not codecs.lookup(given).name.startswith("utf-8"):
-            self.context.report(f"{self.name} is valid UTF-8, which takes precedence over --encoding")
-        return "utf-8-sig"
-
-    def _assume_western(self, chunk: bytes, line: int, *, follows_ascii: bool) -> str:
-        """Return Windows-1252 if it may fit, and show the result: only a reader can tell it from its relatives."""
-        is_damaged_utf8 = not (follows_ascii and chunk.decode(errors="ignore").isascii())
-        is_other_script = re.search(rb"[\x80-\xff]{4}", chunk)
-        if is_damaged_utf8 or is_other_script or "\ufffd" in chunk.decode("cp1252", errors="replace"):
-            raise InvalidDataError(f"{self.name}, line {line}: invalid UTF-8", remedy=_NAME_ENCODING)
-        words = [word.decode("cp1252") for word in dict.fromkeys(_ACCENTED_WORD.findall(chunk))]
-        self.context.report(
-            f"WARNING: {self.name}: line {line} is not UTF-8; as Windows-1252, the file has the words "
-            f"{abbreviate(words, _SHOWN_WORDS)}; if they look wrong, {_NAME_ENCODING}"
-        )
-        return "cp1252"
-
 
 def read_csv(file: File) -> Records:
-    """Yield the location and the cells of each row of a CSV or TSV file, whose delimiter is detected.
+    """Yield the location and the cells of each row of a CSV or TSV file, whose delimiter and header are detected.
 
     The cells stay strings, because their type depends on the entire column.
     """
-    reader = csv.reader(file.lines(), strict=True, **_dialect(file))
-    file.context.decimal_comma |= reader.dialect.delimiter == ";"
-    line = 1
-    try:
-        first = next((row for row in reader if row and row != ["sep=", ""]), [])  # Excel's delimiter hint
-        header = [name.strip() or f"Unnamed: {i}" for i, name in enumerate(first)]
-        _require_unique(header)
-        line = reader.line_num + 1
-        for values in reader:
-            if values == first and len(first) > 1:
-                raise InvalidDataError(f"{file.name}, line {line}: the header is repeated", remedy="remove the line")
-            if any(map(str.strip, values)):
-                if len(values) != len(header):
-                    raise ValueError(f"{len(values)} fields, but the header has {len(header)}")
-                yield f"{file.name}, line {line}", dict(zip(header, values, strict=True))
-            elif values:
-                file.context.report(f"{file.name}: left out rows whose fields are all empty")
-            line = reader.line_num + 1
-    except UnicodeDecodeError as error:
-        raise InvalidDataError(f"{file.name} is not in {file.encoding}", remedy=_NAME_ENCODING) from error
-    except (csv.Error, ValueError) as error:
-        raise InvalidDataError(f"{file.name}, line {line}: {error}", remedy="check delimiters and quotes") from error
-
-
-def _dialect(file: File) -> dict[str, Any]:
-    """Choose the delimiter that splits the first rows into several fields, equally many, and the most."""
-
-    def fit(delimiter: str) -> tuple[bool, bool, int]:
-        sample = csv.reader(islice(file.lines(), 200), delimiter=delimiter)
-        widths = [len(row) for row in islice(filter(None, sample), 20)] or [0]
-        return widths[0] > 1, len(set(widths)) == 1, widths[0]
-
-    if next(file.lines(), "").startswith(_COMMON_VOICE_HEADER):
-        return {"delimiter": "\t", "quoting": csv.QUOTE_NONE}
-    delimiter = max("\t,;|" if file.path.suffix.lower() == ".tsv" else ",\t;|", key=fit)
-    # Many TSV files do not escape quotes. Interpreting them would merge rows.
-    literal = (
-        delimiter == "\t"
-        and any('"' in line and _STRAY_QUOTE.search(line) for line in file.lines())
-        and len({line.count("\t") for line in file.lines() if line.strip()}) == 1
-    )
-    return {"delimiter": delimiter, "quoting": csv.QUOTE_NONE if literal else csv.QUOTE_MINIMAL}
+    with closing(delimited.read_rows(file)) as rows:
+        top = headers.take_top(rows)
+        if not top:
+            return
+        written, first_rows = headers.name_columns(file, top, "line")
+        names = [name or f"Unnamed: {i}" for i, name in enumerate(written)]
+        _require_unique(names)
+        for number, cells in chain(first_rows, rows):
+            where = f"{file.name}, line {number}"
+            if len(cells) != len(names):
+                raise InvalidDataError(
+                    f"{where}: {len(cells)} fields, but the header has {len(names)}",
+                    remedy="check delimiters and quotes",
+                )
+            if len(names) > 1 and cells[0].strip() == written[0] and list(map(str.strip, cells)) == written:
+                raise InvalidDataError(f"{where}: the header is repeated", remedy="remove the line")
+            yield where, dict(zip(names, cells, strict=True))
 
 
 def _require_unique(names: list[str]) -> None:
@@ -185,7 +68,7 @@ def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return fields
 
 
-_parse_json = json.JSONDecoder(object_pairs_hook=_unique_fields).decode
+_JSON = json.JSONDecoder(object_pairs_hook=_unique_fields)
 
 
 def read_jsonl(file: File) -> Records:
@@ -193,29 +76,40 @@ def read_jsonl(file: File) -> Records:
     for number, line in enumerate(file.lines("\n"), 1):
         if not line.isspace():
             try:
-                yield _record(f"{file.name}, line {number}", _parse_json(line))
+                yield _record(f"{file.name}, line {number}", _JSON.decode(line))
             except ValueError as error:
                 reason = getattr(error, "msg", error)
                 raise InvalidDataError(f"{file.name}, line {number}: invalid JSON ({reason})") from error
 
 
 def read_json(file: File) -> Records:
-    """Yield the location and the fields of each object in a JSON file.
-
-    The file is an array of objects, which may be wrapped as `{"data": [...]}`, or else JSON Lines.
-    """
-    with suppress(ValueError):  # not JSON Lines
-        if len([json.loads(line) for line in islice(filter(str.strip, file.lines("\n")), 2)]) == 2:
-            return read_jsonl(file)
+    """Yield the location and the fields of each object in a JSON file, which has them in an array or one by one."""
     if file.path.stat().st_size > MAX_JSON_BYTES:
-        raise InvalidDataError(f"{file.name} is too large for one JSON document", remedy="convert it to JSON Lines")
-    rows = _parse_json(file.path.read_text(file.encoding))
-    for key in ("data", "rows", "records", "examples", "items"):
-        if isinstance(rows, dict) and isinstance(rows.get(key), list):
-            file.context.report(f"{file.name}: reading only the field {key!r}")
-            rows = rows[key]
-    rows = rows if isinstance(rows, list) else [rows]
+        raise InvalidDataError(
+            f"{file.name} is too large for a .json file", remedy="write one object on each line, and name it .jsonl"
+        )
+    with file.open() as source:
+        text = source.read()
+    documents = []
+    end = 0
+    while start := _NOT_SPACE.search(text, end):
+        document, end = _JSON.raw_decode(text, start.start())
+        documents.append(document)
+    if len(documents) == 1 and isinstance(documents[0], dict):
+        _refuse_wrapped_rows(file, documents[0])
+    rows = chain.from_iterable(each if isinstance(each, list) else [each] for each in documents)
     return (_record(f"{file.name}, row {number}", row) for number, row in enumerate(rows, 1))
+
+
+def _refuse_wrapped_rows(file: File, document: dict[str, Any]) -> None:
+    """An object that holds a whole table would be flattened into a single row."""
+    for name, value in document.items():
+        if isinstance(value, list) and records.has_fields(value):
+            raise InvalidDataError(
+                f"{file.name} is a single object, with a list of objects in its field {name!r}",
+                expected="an array of objects",
+                remedy="save only that list; if the object is one row, name the file .jsonl and write it on one line",
+            )
 
 
 def _record(where: str, value: Any) -> tuple[str, dict[str, Any]]:
@@ -250,9 +144,24 @@ def _arrow_records(schema: Any, rows: Iterator[dict[str, Any]], source_name: str
     """Turn the rows of an Arrow table into records, replacing Hugging Face `ClassLabel` indices with their names."""
     _require_unique(schema.names)
     classes = _declared_classes(schema)
+    listed = [each.name for each in schema if _is_list_of_objects(each.type)]
     for number, row in enumerate(rows, 1):
         named = {name: _name_classes(row[name], names) for name, names in classes.items()}
+        named |= {name: _without_nulls(row[name]) for name in listed}
         yield f"{source_name}, row {number}", row | named
+
+
+def _is_list_of_objects(arrow_type: Any) -> bool:
+    return isinstance(arrow_type, pa.ListType | pa.LargeListType) and pa.types.is_struct(arrow_type.value_type)
+
+
+def _without_nulls(value: Any) -> Any:
+    """Remove the null fields that Parquet gives each object. A tool call would gain the arguments of other tools."""
+    if isinstance(value, dict):
+        return {name: _without_nulls(each) for name, each in value.items() if each is not None}
+    if isinstance(value, list):
+        return list(map(_without_nulls, value))
+    return value
 
 
 def _declared_classes(schema: Any) -> dict[str, dict[int, str]]:
@@ -290,17 +199,18 @@ def read_excel(file: File) -> Records:
     columns.
     """
     context = file.context
-    with closing(
-        excel.read_rows(file.path, context.sheet, lambda line: context.report(f"{file.name}: {line}"))
-    ) as rows:
-        _, first = next(rows, (0, []))
-        header = [to_text(name).strip() for name in first]
-        _require_unique(list(filter(None, header)))
-        for number, values in rows:
-            cells = enumerate(zip_longest(header, values))
-            record = {
-                name or f"Unnamed: {i}": to_text(value) for i, (name, value) in cells if name or value is not None
-            }
+    sheet = excel.read_rows(file.path, context.options.sheet, lambda line: context.report(f"{file.name}: {line}"))
+    with closing(sheet):
+        rows = (headers.Row(number, list(map(to_text, values))) for number, values in sheet)
+        filled = (row for row in rows if row.filled)
+        top = headers.take_top(filled)
+        if not top:
+            return
+        names, first_rows = headers.name_columns(file, top, "row")
+        _require_unique(list(filter(None, names)))
+        for number, cells in chain(first_rows, filled):
+            pairs = enumerate(zip_longest(names, cells, fillvalue=""))
+            record = {name or f"Unnamed: {i}": cell for i, (name, cell) in pairs if name or cell}
             yield f"{file.name}, row {number}", record
 
 
@@ -341,7 +251,7 @@ def read_text(file: File) -> Records:
 
     A row ends at a line break where that is possible.
     """
-    with file.path.open(encoding=file.encoding, newline="") as source:
+    with file.open() as source:
         line = 1
         while text := source.read(TEXT_CHARACTERS):
             text += source.readline(TEXT_CHARACTERS)
@@ -350,11 +260,28 @@ def read_text(file: File) -> Records:
 
 
 def read_lines(file: File) -> Records:
-    """Yield each line of a text file that is not blank as a row with the column "text", together with its location."""
-    with file.path.open(encoding=file.encoding) as source:
-        for number, line in enumerate(source, 1):
-            if line.strip():
-                yield f"{file.name}, line {number}", {"text": line.strip()}
+    """Yield each line of a text file that is not blank as a row with the column "text", together with its location.
+
+    A file that a spreadsheet has saved, with a heading such as "sentence" and tabs between its columns, is read as a
+    table instead.
+
+    Raises:
+        InvalidDataError: The file has several columns, and no heading says which one holds the texts.
+    """
+    first = list(islice(filter(str.strip, file.lines()), _FIRST_LINES))
+    has_columns = 2 * sum("\t" in line for line in first) > len(first) and any("\t" in line.strip() for line in first)
+    headings = (cell.strip().lower() for line in first[: 3 if has_columns else 1] for cell in line.split("\t"))
+    if not headers.TEXT_HEADINGS.isdisjoint(headings):
+        yield from read_csv(file)
+        return
+    if has_columns:
+        raise InvalidDataError(
+            f"{file.name} has tabs, which divide its lines into columns",
+            remedy="add a first line with the heading 'sentence' above the column to read, or remove the other columns",
+        )
+    for number, line in enumerate(file.lines(), 1):
+        if line.strip():
+            yield f"{file.name}, line {number}", {"text": line.strip()}
 
 
 TABLES = {

@@ -24,7 +24,7 @@ def flatten(record: Record, whole: Collection[str]) -> Record:
     """
     flat = {}
     for name, cell in record.items():
-        if not _has_fields(cell) or name.lower() in whole:
+        if not has_fields(cell) or name.lower() in whole:
             flat[name] = cell
             continue
         distinct = defaultdict[str, dict[str, Any]](dict)
@@ -34,20 +34,20 @@ def flatten(record: Record, whole: Collection[str]) -> Record:
     return flat
 
 
-def _has_fields(cell: Any) -> bool:
+def has_fields(cell: Any) -> bool:
     """Return whether a cell is an object or a list of objects, other than a file, a waveform or a conversation."""
     if isinstance(cell, list):
-        are_objects = bool(cell) and all(isinstance(each, dict) and _has_fields(each) for each in cell)
+        are_objects = bool(cell) and all(isinstance(each, dict) and has_fields(each) for each in cell)
         return are_objects and cell[0].keys().isdisjoint(("role", "from"))
     return isinstance(cell, dict) and "array" not in cell and not isinstance(cell.get("bytes"), bytes)
 
 
 def _leaves(path: str, cell: Any) -> Iterator[tuple[str, Any]]:
     """Yield the path and the value of each innermost field that is not empty."""
-    if isinstance(cell, list) and (len(cell) <= 1 or _has_fields(cell)):
+    if isinstance(cell, list) and (len(cell) <= 1 or has_fields(cell)):
         for each in cell:
             yield from _leaves(path, each)
-    elif _has_fields(cell):
+    elif has_fields(cell):
         for name, value in cell.items():
             yield from _leaves(f"{path}.{name}", value)
     elif cell is not None:

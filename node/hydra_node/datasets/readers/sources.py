@@ -15,7 +15,8 @@ from hydra_node.datasets.errors import InvalidDataError, MissingSplitError, no_e
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, excel, formats, records
 from hydra_node.datasets.readers import media as media_files
 from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, explain_read_errors, format_of
-from hydra_node.datasets.readers.formats import TABLES, File, Records, SourceContext
+from hydra_node.datasets.readers.files import File, SourceContext
+from hydra_node.datasets.readers.formats import TABLES, Records
 from hydra_node.system import file_names
 
 _KINDS = dict.fromkeys(TABLES, "table") | dict.fromkeys(images.SUFFIXES, "image") | {".txt": "text", ".md": "text"}
@@ -24,6 +25,7 @@ _DOCUMENTATION = re.compile(r"(readme|licen[cs]e|dataset_infos?|dataset_dict|sta
 _SPLIT = re.compile(r"(?<![a-z])(train|test|val|dev|eval)(?:ing|id|idation|uation)?(?![a-z])", re.I)
 _METADATA = re.compile(r"(metadata|labels|train|test)\.(csv|tsv|jsonl|parquet|xlsx)", re.I)
 _COMMON_VOICE_SPLITS = ("train.tsv", "dev.tsv", "test.tsv")
+_MAX_TEXT_LISTS = 5  # more text files beside recordings are transcripts or notes, not lists
 _FIRST_ROWS = 20  # by which the layout of a table is judged
 
 
@@ -65,7 +67,6 @@ class Source:
 
     def __init__(self, name: str, path: Path, options: ReadOptions, extractor: Extractor, report: Report) -> None:
         self.name = name
-        self.context = SourceContext(report, options.encoding, options.sheet)
         self._options = options
         self._extractor = extractor
         self._path = path
@@ -73,6 +74,7 @@ class Source:
         self._root = (path if self._is_folder else path.parent).resolve()
         self._files: dict[Path, File] = {}
         self._media = media_files.MediaFiles(self._root, options, extractor.scratch, report)
+        self.context = SourceContext(report, options, self._media.suffix_of)
         self._passes: list[Generator[Any]] = []
 
     def find_files(self, split: str) -> None:
@@ -86,9 +88,9 @@ class Source:
     def unused_option(self) -> InvalidDataError | None:
         """Return an error if `--encoding` or `--sheet` is given but applies to none of the files, or else None."""
         suffixes = set(map(format_of, self._files))
-        if self.context.encoding and suffixes <= {*images.SUFFIXES, *excel.SUFFIXES, ".parquet", ".npz"}:
+        if self._options.encoding and suffixes <= {*images.SUFFIXES, *excel.SUFFIXES, ".parquet", ".npz"}:
             return no_effect_error("--encoding", "local text files")
-        if self.context.sheet and suffixes.isdisjoint(excel.SUFFIXES):
+        if self._options.sheet and suffixes.isdisjoint(excel.SUFFIXES):
             return no_effect_error("--sheet", "Excel files")
         return None
 
@@ -110,9 +112,9 @@ class Source:
                 if self._kind == "image":
                     yield file.name, {"image": media_files.read_image(file.path), **label}
                 elif self._kind == "table":
-                    yield from self._plain_rows(TABLES[format_of(path)](file), path.parent)
+                    yield from self._plain_rows(_read_table(file, path), path.parent)
                 elif labeled_texts:
-                    yield file.name, {"text": _read_bytes(file.path).decode(file.encoding), **label}
+                    yield file.name, {"text": _read_whole(file), **label}
                 elif self._options.by_line:
                     yield from formats.read_lines(file)
                 else:
@@ -168,9 +170,10 @@ class Source:
         # A phone may store a video beside each photo, and a few stray recordings do not make a folder one of speech.
         is_speech = len(sounds) > len(groups["image"]) and 3 * len(sounds) > len(groups["text"])
         media = sounds if is_speech else groups["image"]
+        self._media.include(media)
         if is_speech:
             self._kind = "table"
-            groups["table"] = self._speech_tables(groups["table"], sounds, split)
+            groups["table"] = self._speech_tables(groups["table"], groups["text"], sounds, split)
         elif media and (tables := self._photo_tables(groups["table"], media)):
             self._kind = "table"
             groups["table"] = tables
@@ -183,20 +186,23 @@ class Source:
             raise InvalidDataError(
                 f"{self.name} has no data in a supported format", expected=f"{', '.join(TABLES)}, .txt or images"
             )
-        self._media.found = media if self._kind == "table" else ()
+        if self._kind != "table":
+            self._media.include(())
         others = set(paths).difference(chosen, self._media.found)
         unknown = {path.suffix.lower() for path in others if format_of(path) not in _KINDS}
         self._media.suffixes += tuple(each for each in unknown if each[1:2].isalpha())  # or 3.1 might name a file
         self._leave_out(others, "not a chosen list of recordings" if is_speech else f"not {self._kind} data")
         return chosen
 
-    def _speech_tables(self, tables: list[Path], sounds: Sequence[Path], split: str) -> list[Path]:
+    def _speech_tables(self, tables: list[Path], texts: list[Path], sounds: Sequence[Path], split: str) -> list[Path]:
         """Return the tables that list each usable recording once.
 
         In Hugging Face's layout, a metadata.csv names each file. A release of Common Voice has about ten tables, some
         of which overlap, list rejected clips, or list no clips at all.
         """
         listing = [path for path in tables if self._names_files(path, sounds)]
+        if not listing and len(texts) <= _MAX_TEXT_LISTS:
+            listing = [path for path in texts if format_of(path) == ".txt" and self._names_files(path, sounds)]
         validated = [path for path in listing if path.name == "validated.tsv"]
         splits = [path for path in listing if path.name in _COMMON_VOICE_SPLITS]
         # The splits omit repeated sentences, and the releases for small languages may have no training split at all.
@@ -227,14 +233,14 @@ class Source:
         """Return whether the rows of a table name some of the `files`."""
         try:
             with explain_read_errors(table.name):
-                rows = (records.flatten(record, ()) for _, record in TABLES[format_of(table)](self._open(table)))
+                rows = (records.flatten(record, ()) for _, record in _read_table(self._open(table), table))
                 first_rows = list(islice(rows, _FIRST_ROWS))
                 return bool(media_files.find_bare_names(first_rows, files)) or media_files.has_suffixes(
                     chain(first_rows, rows)
                 )
         except InvalidDataError:
-            # A table that should be read will raise its error then. A JSON file may well be no table at all.
-            return format_of(table) != ".json"
+            # A table that should be read will raise its error then. JSON and plain text may well be no table at all.
+            return format_of(table) not in (".json", ".txt") or table.name.lower().startswith("metadata.")
 
     def _select_split(self, paths: list[Path], split: str) -> list[Path]:
         by_name = self._kind == "table" or (self._kind == "text" and len(paths) <= 3)
@@ -278,10 +284,16 @@ def _name_order(path: Path) -> str:
     return unicodedata.normalize("NFC", file_names.unescape(path.name))
 
 
-def _read_bytes(path: Path) -> bytes:
-    if path.stat().st_size > MAX_ROW_BYTES:
-        raise ValueError(f"{path.name} exceeds {MAX_ROW_BYTES:,} bytes")
-    return path.read_bytes()
+def _read_table(file: File, path: Path) -> Records:
+    """Parse a table by the suffix of its `path`. A text file that lists recordings is delimited text."""
+    return TABLES.get(format_of(path), formats.read_csv)(file)
+
+
+def _read_whole(file: File) -> str:
+    if file.path.stat().st_size > MAX_ROW_BYTES:
+        raise ValueError(f"{file.path.name} exceeds {MAX_ROW_BYTES:,} bytes")
+    with file.open() as text:
+        return text.read()
 
 
 def _split_of(path: Path, *, by_name: bool) -> str:

@@ -1,0 +1,203 @@
+"""Split a CSV or TSV file into rows: choose its delimiter, and decide what its quotation marks mean.
+
+A program puts quotation marks around a cell that has delimiters or line breaks. A person who types a list uses them for
+speech. Read by the program's rules, a quotation that opens in one transcript and closes in a later one merges all rows
+between them into one cell, without any error. So a cell of several lines is checked for lines that look like rows.
+"""
+
+import csv
+import re
+from collections import deque
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, replace
+from itertools import islice
+
+from hydra_node.datasets.columns import MAX_ROW_BYTES
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import headers, values
+from hydra_node.datasets.readers.files import File
+from hydra_node.datasets.readers.headers import Row
+
+_DELIMITER_HINT = re.compile(r'"?sep=(.)"?\s*')  # Excel's
+_COMMON_VOICE_HEADER = ["client_id", "path"]
+_RARE_IN_TEXT = "\t|"
+_SAMPLE_LINES = 2000
+_MIN_AGREEMENT = 0.8  # of the rows with the header's width, for lines above the header to count as titles
+_QUOTING_REMEDY = 'put each cell that has quotation marks or delimiters in quotes, and double its own: """Go,"" I said"'
+
+csv.field_size_limit(MAX_ROW_BYTES)
+
+
+@dataclass(frozen=True)
+class _Layout:
+    """How the lines of a file are split into cells.
+
+    Attributes:
+        delimiter: The character between cells.
+        is_spaced: Whether a space follows each delimiter.
+        is_literal: Whether quotation marks are part of the text.
+        start: The number of the line on which the table starts, below any titles.
+        top: The table's first rows, from that line on.
+    """
+
+    delimiter: str
+    is_spaced: bool = False
+    is_literal: bool = False
+    start: int = 1
+    top: Sequence[Row] = ()
+
+    def split(self, lines: Iterable[str], *, strict: bool) -> Iterator[list[str]]:
+        """Yield the cells of each row. If `strict`, a misplaced quotation mark raises csv.Error."""
+        quoting = csv.QUOTE_NONE if self.is_literal else csv.QUOTE_MINIMAL
+        return csv.reader(
+            lines, delimiter=self.delimiter, skipinitialspace=self.is_spaced, quoting=quoting, strict=strict
+        )
+
+
+def read_rows(file: File) -> Generator[Row]:
+    """Yield each row of a delimited file that is not blank, including the titles and the header.
+
+    Raises:
+        InvalidDataError: The file has a quotation mark whose meaning is unclear, or is in another encoding.
+    """
+    layout = _choose_layout(file)
+    file.context.decimal_comma |= layout.delimiter == ";"
+    with closing(file.lines()) as lines:
+        # Titles follow no rules for quotation marks.
+        yield from _filled(_rows(islice(lines, layout.start - 1), replace(layout, is_spaced=False), strict=False))
+        number = layout.start
+        try:
+            for row, written in _rows(lines, layout, strict=True, start=layout.start):
+                if len(written) > 1:
+                    yield from _untangle(file, layout, row, written)
+                elif any(map(str.strip, row.cells)):
+                    yield row
+                elif len(row.cells) > 1:
+                    file.context.report(f"{file.name}: left out rows whose fields are all empty")
+                number += len(written)
+        except csv.Error as error:
+            raise InvalidDataError(
+                f"{file.name}, line {number}: a quotation mark does not enclose a whole cell ({error})",
+                remedy=_QUOTING_REMEDY,
+            ) from error
+
+
+def _rows(lines: Iterable[str], layout: _Layout, *, strict: bool, start: int = 1) -> Iterator[tuple[Row, list[str]]]:
+    """Yield each row together with the lines from which it was read."""
+    written: list[str] = []
+
+    def recorded() -> Iterator[str]:
+        for line in lines:
+            written.append(line)
+            yield line
+
+    for cells in layout.split(recorded(), strict=strict):
+        yield Row(start, cells), written.copy()
+        start += len(written)
+        written.clear()
+
+
+def _filled(rows: Iterable[tuple[Row, list[str]]]) -> Iterator[Row]:
+    return (row for row, _ in rows if row.filled)
+
+
+def _choose_layout(file: File) -> _Layout:
+    hint = _DELIMITER_HINT.fullmatch(next(file.lines(), ""))
+    is_tsv = file.path.suffix.lower() != ".csv"
+    delimiters = hint[1] if hint else "\t,;|" if is_tsv else ",\t;|"
+    fits = [_try_delimiter(file, delimiter) for delimiter in delimiters]
+    _, layout = max(fits, key=lambda fit: fit[0])
+    if not layout.top:
+        return layout
+    if len(layout.top[0].cells) == 1:
+        # A later sentence may have the first comma.
+        layout = replace(layout, delimiter="\t")
+    return replace(layout, is_literal=_has_literal_quotes(file, layout, is_tsv=is_tsv))
+
+
+def _try_delimiter(file: File, delimiter: str) -> tuple[tuple[float, ...], _Layout]:
+    """Return how well a delimiter fits a file's first rows, as a key for comparison, and the layout that it gives."""
+    options = file.context.options
+    with closing(file.lines()) as lines:
+        top = headers.take_top(_filled(_rows(islice(lines, _SAMPLE_LINES), _Layout(delimiter), strict=False)))
+    if not top:
+        return (), _Layout(delimiter)
+    titles = headers.count_titles(top, options)
+    header, *below = top[titles:]
+    width = len(header.cells)
+    names = headers.count_names(header, below, options)
+    agreement = sum(len(row.cells) == width for row in below) / len(below) if below else 1
+    # Otherwise, the commas of a list of sentences would make its heading a title.
+    is_table = width > 1 and (not titles or names > 0 or agreement >= _MIN_AGREEMENT)
+    is_spaced = width > 1 and all(cell.startswith(" ") for cell in header.cells[1:])
+    fit = (is_table, is_table and names > 0, agreement == 1, -titles, agreement, width)
+    return fit, _Layout(delimiter, is_spaced, start=header.number, top=top[titles:])
+
+
+def _has_literal_quotes(file: File, layout: _Layout, *, is_tsv: bool) -> bool:
+    """Return whether a file's quotation marks are all part of its texts, as in most corpora with tabs or pipes."""
+
+    def lines() -> Iterator[str]:
+        return islice(file.lines(), layout.start - 1, None)
+
+    if layout.top[0].cells[:2] == _COMMON_VOICE_HEADER and layout.delimiter == "\t":
+        return True
+    if layout.delimiter not in _RARE_IN_TEXT:
+        return False
+    mark = re.escape(layout.delimiter)
+    stray = re.compile(rf'(?:^|{mark}){" *" * layout.is_spaced}(?!"(?:[^"{mark}]|"")*+"(?:[{mark}\r\n]|$))"')
+    has_strays = any('"' in line and stray.search(line) for line in lines())
+    if not has_strays or len({line.count(layout.delimiter) for line in lines() if line.strip()}) > 1:
+        return False
+    if is_tsv or len(layout.top[0].cells) > 1:
+        return True
+    # In a single column, any line could be a row. Only marks that no program would write show that a person did.
+    is_typed = not _is_well_quoted(lines(), layout)
+    if is_typed:
+        file.context.report(f"{file.name}: each line is a row, and its quotation marks are part of its text")
+    return is_typed
+
+
+def _is_well_quoted(lines: Iterable[str], layout: _Layout) -> bool:
+    try:
+        deque(layout.split(lines, strict=True), maxlen=0)
+    except csv.Error:
+        return False
+    return True
+
+
+def _untangle(file: File, layout: _Layout, row: Row, written: Sequence[str]) -> Sequence[Row]:
+    """Return a row that was read from several lines, or else the rows that a quotation has merged into it.
+
+    Raises:
+        InvalidDataError: The lines look like rows, but nothing proves it.
+    """
+    parts = list(_filled(_rows(written, replace(layout, is_literal=True), strict=False, start=row.number)))
+    if len(parts) < 2 or row.number == layout.start:
+        return [row] if row.filled else []
+    last = parts[-1].number
+    others = [(place, cell) for place, cell in enumerate(row.cells) if "\n" not in cell and "\r" not in cell]
+    suffix_of = file.context.suffix_of
+    names_files = any(suffix_of(cell) for _, cell in others)
+    if names_files and all(len(each.cells) > 1 and any(map(suffix_of, each.cells)) for each in parts):
+        file.context.report(f"{file.name}: the quotation from line {row.number} to {last} is part of the texts")
+        return parts
+    # Only a program doubles quotation marks.
+    if any(len(each.cells) != len(row.cells) for each in parts) or any('""' in line for line in written):
+        return [row]
+    if any(_are_values([each.cells[place] for each in parts], place, layout.top) for place, _ in others):
+        raise InvalidDataError(
+            f"{file.name}, line {row.number}: a quotation mark opens a cell that ends only in line {last}, "
+            "but each of these lines looks like a row",
+            remedy=f"{_QUOTING_REMEDY}; if it is one cell, save the table as .xlsx",
+        )
+    if others:
+        file.context.report(f"WARNING: {file.name}: lines {row.number} to {last} are one row, because of their quotes")
+    return [row]
+
+
+def _are_values(cells: Sequence[str], place: int, top: Sequence[Row]) -> bool:
+    """Return whether cells are all numbers, or all among the values that the `top` rows have in a column."""
+    known = {row.cells[place] for row in top if place < len(row.cells)}
+    return all(values.parse(cell)[1] is not None for cell in cells) or all(cell in known for cell in cells)
