@@ -30,11 +30,12 @@ from hydra_node.datasets.features import feature_shape
 from hydra_node.datasets.splitting import Split
 from hydra_node.evaluation import statistics
 from hydra_node.evaluation.metrics import Metric, Prediction, gives_one_answer, predict_label
+from hydra_node.evaluation.ngram_vocabulary import choose_ngrams
 from hydra_node.evaluation.predictions import KnownRecipe, label_of, metric_of, predict_with_network, text_of
 from hydra_node.evaluation.results import Baseline
 from hydra_node.models import builtin
 from hydra_node.models.draft import Draft, FrozenEmbeddings
-from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel, ngram_vectorizer
+from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel, ngram_features
 from hydra_node.models.exported.small_model import LEAF
 from hydra_node.models.recipe import NetworkRecipe, Task
 from hydra_node.models.tables import trees
@@ -238,14 +239,12 @@ def _sample_rows(split: Split, affordable: int) -> Indices:
 
 def ngram_candidate(rows: Indices, texts: Sequence[str], labels: Labels, label: Column) -> Candidate:
     """Return a candidate baseline for `texts`: a linear support vector machine on the TF-IDF of character n-grams."""
-    # The export lists its n-grams. Those of a single row predict nothing, but could spell out an address in that row.
-    vectorizer = ngram_vectorizer(min_df=2, max_features=_MAX_NGRAM_WEIGHTS // len(label.names))
-    features = vectorizer.fit_transform(texts)
-    ngrams = vectorizer.get_feature_names_out().tolist()
+    buckets, used, idf = choose_ngrams(texts, _MAX_NGRAM_WEIGHTS // len(label.names))
+    features = ngram_features(texts, buckets, used, idf)
 
     def fit(features: Any, labels: Labels) -> BaselineModel:
         arrays = _fit_linear(LinearSVC(C=0.7, tol=0.01, random_state=0), features, labels, label)
-        return BaselineModel(BaselineMethod.NGRAMS, arrays | {"idf": vectorizer.idf_}, list(label.names), ngrams)
+        return BaselineModel(BaselineMethod.NGRAMS, arrays | {"bucket": used, "idf": idf}, list(label.names), buckets)
 
     return Candidate(BaselineMethod.NGRAMS, rows, features, labels, fit)
 

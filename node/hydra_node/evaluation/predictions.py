@@ -20,7 +20,8 @@ from hydra_node.evaluation.metrics import UNSCORED, Metric, Prediction, predict_
 from hydra_node.evaluation.transcripts import count_character_errors
 from hydra_node.models import builtin
 from hydra_node.models.draft import IGNORE_INDEX
-from hydra_node.models.exported.baseline_model import MAX_NGRAM_CHARACTERS, BaselineMethod, BaselineModel
+from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel
+from hydra_node.models.exported.ngrams import MAX_NGRAM_CHARACTERS
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import NetworkRecipe, Task, TransformersRecipe
 
@@ -105,14 +106,11 @@ def _score_labels(answers: Sequence[str | float], rows: Sequence[Row], label: Co
 def _run_baseline_model(
     model: BaselineModel, recipe: KnownRecipe, label: Column, rows: Iterator[Row]
 ) -> Iterator[Prediction]:
-    if isinstance(recipe, TransformersRecipe):
-        # Keeping only the two cells lets all texts share one vectorizer, which takes long to build.
-        pairs = [(text_of(recipe, row), {label.name: row[label.name]}) for row in rows]
-        answers = model.predict(model.count_ngrams([text for text, _ in pairs]))
-        yield from _score_labels(answers, [row for _, row in pairs], label)
-        return
     while batch := list(islice(rows, _BATCH_ROWS)):
-        features = builtin.features_of(recipe, batch).reshape(len(batch), -1)
+        if isinstance(recipe, TransformersRecipe):
+            features = model.count_ngrams([text_of(recipe, row) for row in batch])
+        else:
+            features = builtin.features_of(recipe, batch).reshape(len(batch), -1)
         yield from _score_labels(model.predict(features), batch, label)
 
 

@@ -6,10 +6,9 @@ fitted numbers are copied into arrays, from which a few lines of NumPy compute t
 """
 
 import json
-import unicodedata
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, Self
@@ -18,13 +17,15 @@ import numpy as np
 import safetensors.numpy
 from numpy.typing import NDArray
 
+from hydra_node.compute.engine import serialization
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.models.exported.ngrams import hash_ngram, weigh_ngrams
 from hydra_node.models.exported.small_model import sum_trees
 
 BASELINE_FILE = "baseline.safetensors"
-NGRAM_LENGTHS = (1, 5)
-MAX_NGRAM_CHARACTERS = 2000
-"""The length to which a text is cut before its n-grams are counted."""
+MIN_NGRAM_ROWS = 5
+"""The fewest rows in which a character n-gram must occur for an export to have a weight for it."""
+_ALL_HASHES = 1 << 32
 
 
 class BaselineMethod(StrEnum):
@@ -46,15 +47,15 @@ class BaselineModel:
         method: The kind of model, which determines the features and the arrays.
         arrays: Every model has a `bias` of shape (outputs,). Boosting adds the nodes of all trees, as the arrays
             `feature`, `threshold`, `left`, `right` and `value`, and for each tree its `root` node and its `output`. Any
-            other method adds a `weight` of shape (outputs, features), and n-grams also their `idf` (features,).
+            other method adds a `weight` of shape (outputs, features), and n-grams also each feature's `bucket` and `idf`.
         classes: The name of each output. Empty for a regression.
-        ngrams: For character n-grams, the n-gram that each feature counts.
+        buckets: For character n-grams, the number of buckets into which they are hashed.
     """
 
     method: BaselineMethod
     arrays: dict[str, NDArray[Any]]
     classes: list[str] = field(default_factory=list)
-    ngrams: list[str] = field(default_factory=list)
+    buckets: int = 0
 
     @classmethod
     def read(cls, folder: Path) -> Self | None:
@@ -68,14 +69,28 @@ class BaselineModel:
             return None
         with _explain_damage(), safetensors.safe_open(file, framework="numpy") as opened:
             metadata = opened.metadata() or {}
-            classes, ngrams = json.loads(metadata["classes"]), json.loads(metadata["ngrams"])
-            return cls(BaselineMethod(metadata["method"]), safetensors.numpy.load_file(file), classes, ngrams)
+            method, classes = BaselineMethod(metadata["method"]), json.loads(metadata["classes"])
+            arrays = safetensors.numpy.load_file(file)
+            if ngrams := json.loads(metadata.get("ngrams", "[]")):  # Hydra 0.6 and earlier list them
+                used, first = np.unique(np.array([*map(hash_ngram, ngrams)], np.int64), return_index=True)
+                return cls(method, _with_features(arrays, first, used), classes, _ALL_HASHES)
+            return cls(method, arrays, classes, int(metadata.get("buckets", 0)))
+
+    def without_rare_ngrams(self, rows: int) -> Self:
+        """Return a model that `read` has found with a list of n-grams, without those that few of its `rows` have.
+
+        A job's record can hold such a model, which must not reach an export. Any other model is returned unchanged.
+        """
+        if self.buckets != _ALL_HASHES:
+            return self
+        occurrences = np.rint((1 + rows) / np.exp(self.arrays["idf"] - 1) - 1)  # the inverse of scikit-learn's idf
+        common = np.flatnonzero(occurrences >= min(MIN_NGRAM_ROWS, occurrences.max()))
+        return replace(self, arrays=_with_features(self.arrays, common, self.arrays["bucket"][common]))
 
     def to_bytes(self) -> bytes:
-        """Serialize the model as the contents of an export's `baseline.safetensors`."""
-        metadata = {"method": self.method.value, "classes": json.dumps(self.classes), "ngrams": json.dumps(self.ngrams)}
-        arrays = {name: np.ascontiguousarray(each) for name, each in self.arrays.items()}
-        return safetensors.numpy.save(arrays, metadata)
+        """Serialize the model as the contents of an export's `baseline.safetensors`. Equal models give equal bytes."""
+        metadata = {"method": self.method.value, "classes": json.dumps(self.classes), "buckets": str(self.buckets)}
+        return bytes(serialization.save(self.arrays, metadata))
 
     def predict(self, features: Any) -> list[str] | list[float]:
         """Predict the class name or the number for each row of `features`, a dense or sparse matrix (N, features)."""
@@ -90,10 +105,24 @@ class BaselineModel:
 
     def count_ngrams(self, texts: list[str]) -> Any:
         """Return the features of texts for a model of character n-grams, as a sparse matrix (texts, features)."""
-        vectorizer = ngram_vectorizer(vocabulary=self.ngrams)
         with _explain_damage():
-            vectorizer.idf_ = self.arrays["idf"]
-            return vectorizer.transform(texts)
+            return ngram_features(texts, self.buckets, self.arrays["bucket"], self.arrays["idf"])
+
+
+def ngram_features(texts: Sequence[str], buckets: int, used: NDArray[Any], idf: NDArray[Any]) -> Any:
+    """Return the results of `weigh_ngrams` for some texts, as a sparse matrix (texts, features)."""
+    from scipy import sparse  # the base installation lacks SciPy
+
+    rows = [weigh_ngrams(text, buckets, used, idf) for text in texts]
+    starts = np.cumsum([0, *(len(features) for features, _ in rows)], dtype=np.int32)
+    features = np.concatenate([np.zeros(0, np.int32), *(each.astype(np.int32) for each, _ in rows)])
+    values = np.concatenate([np.zeros(0, np.float32), *(each for _, each in rows)])
+    return sparse.csr_array((values, features, starts), shape=(len(texts), len(used)))
+
+
+def _with_features(arrays: Mapping[str, NDArray[Any]], kept: NDArray[Any], used: NDArray[Any]) -> dict[str, Any]:
+    """Return the arrays of a model of n-grams with only the features `kept`, which count the buckets `used`."""
+    return {"weight": arrays["weight"][:, kept], "bias": arrays["bias"], "idf": arrays["idf"][kept], "bucket": used}
 
 
 @contextmanager
@@ -103,20 +132,3 @@ def _explain_damage() -> Iterator[None]:
         yield
     except (safetensors.SafetensorError, LookupError, TypeError, ValueError) as error:
         raise UnsupportedModelError(f"{BASELINE_FILE} is damaged: {error}", remedy="export the model again") from error
-
-
-def ngram_vectorizer(**options: Any) -> Any:
-    """Return a scikit-learn `TfidfVectorizer` for character n-grams, with further `options`.
-
-    The code on a model's card, in `prediction_code`, must count n-grams in the same way.
-    """
-    from sklearn.feature_extraction.text import TfidfVectorizer  # the base installation lacks scikit-learn
-
-    return TfidfVectorizer(
-        analyzer="char_wb",
-        ngram_range=NGRAM_LENGTHS,
-        sublinear_tf=True,
-        preprocessor=lambda text: unicodedata.normalize("NFKC", text[:MAX_NGRAM_CHARACTERS]).casefold(),
-        dtype=np.float32,
-        **options,
-    )

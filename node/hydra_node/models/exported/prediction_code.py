@@ -10,7 +10,7 @@ from importlib import resources
 
 from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.exporting.card import escape_markdown
-from hydra_node.models.exported.baseline_model import BASELINE_FILE, MAX_NGRAM_CHARACTERS, NGRAM_LENGTHS, BaselineMethod
+from hydra_node.models.exported.baseline_model import BASELINE_FILE, BaselineMethod
 from hydra_node.models.recipe import NetworkRecipe, PromptFormat, Task, TransformersRecipe
 
 _SHARED_IMPORT = re.compile(r"^from hydra_node\.datasets\.(\w+) import .+\n", re.MULTILINE)
@@ -111,23 +111,12 @@ file = safe_open("{BASELINE_FILE}", framework="numpy")
 weight, bias = file.get_tensor("weight"), file.get_tensor("bias")
 CLASSES = json.loads(file.metadata()["classes"])
 """
-_NGRAMS = f"""\
-# pip install safetensors scikit-learn
-import unicodedata
-from sklearn.feature_extraction.text import TfidfVectorizer
-{_LOAD_ARRAYS}\
-vectorizer = TfidfVectorizer(
-    analyzer="char_wb",
-    ngram_range={NGRAM_LENGTHS},
-    sublinear_tf=True,
-    preprocessor=lambda text: unicodedata.normalize("NFKC", text[:{MAX_NGRAM_CHARACTERS}]).casefold(),
-    vocabulary=json.loads(file.metadata()["ngrams"]),
-)
-vectorizer.idf_ = file.get_tensor("idf")
+_CLASSIFY_NGRAMS = """\
+NGRAMS = int(file.metadata()["buckets"]), file.get_tensor("bucket"), file.get_tensor("idf")
 
 def predict(*texts):  # one text for each input column
-    features = vectorizer.transform([" ".join(texts)])
-    return CLASSES[(weight[:, features.indices] @ features.data + bias).argmax()]
+    features, values = weigh_ngrams(" ".join(texts), *NGRAMS)
+    return CLASSES[(weight[:, features] @ values + bias).argmax()]
 """
 _CLASSIFY_EMBEDDING = """\
     embedding = model.base_model(**inputs)[0][0].mean(dim=0).detach().numpy()
@@ -146,7 +135,7 @@ def prediction_code(recipe: NetworkRecipe | TransformersRecipe, baseline_method:
         code = _copy_of("small_model")
         return f'# pip install pandas pillow safetensors{code}\n\npredict = Predictor.load(".").predict\n'
     if baseline_method is BaselineMethod.NGRAMS:
-        return _NGRAMS
+        return f"# pip install numpy safetensors{_copy_of('ngrams')}\n\n{_LOAD_ARRAYS}{_CLASSIFY_NGRAMS}"
     templates = {Task.IMAGE_CLASSIFICATION: _LOAD_IMAGE_MODEL, Task.TRANSCRIPTION: _LOAD_SPEECH_MODEL}
     loading = templates.get(recipe.task, _LOAD_TEXT_MODEL).format(auto_class=recipe.task.traits.auto_class)
     if recipe.task.generates:

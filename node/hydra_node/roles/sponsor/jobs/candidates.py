@@ -23,7 +23,7 @@ from hydra_node.evaluation.results import Assessment
 from hydra_node.events import report_stage, with_progress
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.exported.baseline_model import BASELINE_FILE, BaselineMethod
+from hydra_node.models.exported.baseline_model import BASELINE_FILE, BaselineMethod, BaselineModel
 from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, Recipe, Task, TransformersRecipe
 from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.roles.sponsor.jobs import records
@@ -87,6 +87,9 @@ class ExportCandidates:
         needs_pretrained_model = validation.baseline.method == BaselineMethod.EMBEDDINGS
         folder = self._save("free", self.program.read_parameters() if needs_pretrained_model else None)
         (folder / BASELINE_FILE).write_bytes(validation.baseline_model)
+        model = BaselineModel.read(folder)
+        assert model is not None
+        (folder / BASELINE_FILE).write_bytes(model.without_rare_ngrams(validation.baseline.fitted_rows).to_bytes())
         return folder
 
     @cached_property

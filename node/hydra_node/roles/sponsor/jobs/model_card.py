@@ -157,8 +157,6 @@ def render_card(
         baseline_method = BaselineMethod(assessment.baseline.method)
         facts = {name: value for name, value in facts.items() if name in _FACTS_OF_THE_DATA}
         facts["Model"] = f"{baseline_method}, fitted with scikit-learn on {assessment.baseline.fitted_rows:,} rows"
-        if baseline_method is BaselineMethod.NGRAMS:
-            facts["Privacy"] = "the model lists pieces of words from its data, which can reveal names that recur there"
         verification = "This model was fitted on its sponsor's own machine. It contains none of the job's training."
         if baseline_method is BaselineMethod.EMBEDDINGS:
             facts["Base model"] = origin.model
