@@ -1,6 +1,7 @@
 """Workbooks are read as Excel shows them, and hostile ones are refused."""
 
 import io
+import tracemalloc
 import zipfile
 from datetime import date
 
@@ -37,8 +38,7 @@ def workbook(folder, old=b"<f>1+2</f>", new=b"<f>1+2</f><v>3</v>"):
 
 def test_cells_and_sheets(tmp_path):
     path = workbook(tmp_path)
-    with pytest.raises(InvalidDataError, match="--drop day"):
-        create(path)
+    assert list(excel.read_rows(path, "", print))[2][1][0] == date(1970, 1, 2)
     data, report = create(path, drop=("day",))
     assert named_values(data) == {"zip": ["00501", "7"], "sum": [3, 1.5], "label": ["a", "b"]}
     assert "reading the sheet 'Sales', but not Sheet, Notes" in report
@@ -61,6 +61,33 @@ def test_refusals(tmp_path, monkeypatch, old, new, reason):
     monkeypatch.setattr(archives, "FREE_BYTES", 100_000)
     with pytest.raises(InvalidDataError, match=reason):
         create(workbook(tmp_path, old, new))
+
+
+@pytest.mark.parametrize(
+    ("end", "filler"),
+    [(b"</row></sheetData>", b"<c/>"), (b"</sheetData>", b"<x/>"), (b"</cellXfs>", b"<xf/>")],
+    ids=["cells in a row", "other elements", "styles"],
+)
+def test_a_huge_part_is_refused_before_it_is_built(tmp_path, monkeypatch, end, filler):
+    monkeypatch.setattr(excel, "_MAX_ELEMENTS", 20_000)
+    path = workbook(tmp_path, end, filler * 2_000_000 + end)
+    tracemalloc.start()
+    try:
+        with pytest.raises(InvalidDataError, match="bomb: too many cells in a row"):
+            create(path, sheet="Notes")
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 20_000_000
+
+
+def test_only_the_elements_of_one_row_count_against_the_limit(tmp_path, monkeypatch):
+    monkeypatch.setattr(excel, "_MAX_ELEMENTS", 500)
+    book = openpyxl.Workbook()
+    for number in range(1000):
+        book.active.append([f"text {number}"])
+    book.save(tmp_path / "a.xlsx")
+    assert len(list(excel.read_rows(tmp_path / "a.xlsx", "", print))) == 1000
 
 
 def test_a_number_format_cannot_inflate_its_cells(tmp_path):

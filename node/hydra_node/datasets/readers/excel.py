@@ -1,5 +1,6 @@
 """Stream the rows of an Excel workbook. No formula or macro is run: a formula counts by the result that was saved."""
 
+import io
 import re
 import zipfile
 from collections.abc import Generator, Iterator
@@ -7,7 +8,8 @@ from contextlib import ExitStack, closing, contextmanager
 from datetime import datetime, time
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
+from xml.parsers import expat
 
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.readers import Report, archives
@@ -15,6 +17,8 @@ from hydra_node.datasets.readers import Report, archives
 SUFFIXES = (".xlsx", ".xlsm")
 MAX_UNPACKED_BYTES = 512 * 1024 * 1024
 _MAX_ROWS = 1 << 20  # as in Excel
+_MAX_COLUMNS = 1 << 14  # as in Excel
+_MAX_ELEMENTS = 500_000  # in memory at once. Excel allows 65,490 styles, of a few elements each.
 _PADDED = re.compile("0{1,255}")  # Excel allows no longer format, which would inflate every cell that uses it
 _AS_CSV = "save the sheet as CSV"
 
@@ -44,6 +48,7 @@ def read_rows(path: Path, sheet_name: str, report: Report) -> Generator[Numbered
 
     Raises:
         ValueError: The sheet does not exist or is too large, or a formula has no saved result.
+        OverflowError: A row, or another part that is read at once, is too large.
     """
     with _workbook(path, results=True) as book, ExitStack() as stack:
         if sheet_name and sheet_name not in book.sheetnames:
@@ -65,10 +70,73 @@ def read_rows(path: Path, sheet_name: str, report: Report) -> Generator[Numbered
 
 @contextmanager
 def _workbook(path: Path, *, results: bool) -> Iterator[Any]:
-    import openpyxl
+    from openpyxl.reader.excel import ExcelReader
 
-    with path.open("rb") as file:
-        yield openpyxl.load_workbook(file, read_only=True, data_only=results, keep_links=False)
+    with path.open("rb") as file, _BoundedArchive(file) as archive:
+        reader = ExcelReader(file, read_only=True, data_only=results, keep_links=False)
+        reader.archive = archive
+        reader.read()
+        yield reader.wb
+
+
+class _BoundedArchive(zipfile.ZipFile):
+    """A workbook's ZIP archive, whose XML files are checked while openpyxl reads them."""
+
+    def open(self, *args: Any, **kwargs: Any) -> IO[bytes]:
+        return io.BufferedReader(_BoundedXml(super().open(*args, **kwargs)))
+
+
+class _BoundedXml(io.RawIOBase):
+    """An XML file that stops its reader before too many elements are in memory.
+
+    openpyxl builds a whole row or shared text before it hands that over, and any other part of a workbook at once. A
+    file of 1 MB can have a row of 78 million cells, so a check of the finished row would come too late.
+    """
+
+    def __init__(self, source: IO[bytes]) -> None:
+        self._source = source
+        self._depth = self._elements = self._kept = self._cells = 0
+        self._is_xml = True
+        self._parser = expat.ParserCreate(namespace_separator=" ")
+        self._parser.StartElementHandler = self._start
+        self._parser.EndElementHandler = self._end
+        self._parser.DefaultHandler = len  # with any such handler, Expat expands no entities
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        chunk = self._source.read(len(buffer))
+        try:
+            if self._is_xml:
+                self._parser.Parse(chunk)
+        except expat.ExpatError:
+            self._is_xml = False  # it is a picture, or openpyxl's own parser will report the error
+        buffer[: len(chunk)] = chunk
+        return len(chunk)
+
+    def close(self) -> None:
+        self._source.close()
+        super().close()
+
+    def _start(self, name: str, _: object) -> None:
+        self._depth += 1
+        if self._is_record(name):
+            self._kept = self._elements
+        self._elements += 1
+        self._cells += self._depth == 4 and name.endswith(" c")
+        if self._cells > _MAX_COLUMNS or self._elements > _MAX_ELEMENTS:
+            # openpyxl would replace the message of a ValueError.
+            raise OverflowError(f"possible decompression bomb: too many cells in a row, or too many styles; {_AS_CSV}")
+
+    def _end(self, name: str) -> None:
+        if self._is_record(name):
+            self._elements, self._cells = self._kept, 0
+        self._depth -= 1
+
+    def _is_record(self, name: str) -> bool:
+        """Return whether the current element is a row or a shared text, which openpyxl discards at its end."""
+        return (self._depth, name.rpartition(" ")[2]) in ((3, "row"), (2, "si"))
 
 
 def _numbered_cells(sheet: Any) -> Iterator[tuple[int, tuple[Any, ...]]]:
