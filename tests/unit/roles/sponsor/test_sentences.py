@@ -49,6 +49,11 @@ def post(file: Path, text: str, *, details: bool = False) -> tuple[Prompts, str]
         ("Ọ̀rẹ́ mi ń bọ̀ ní ọ̀la.", None),
         ("Oʻzbek tili, ǃkhoe and ŋa!", None),
         ("It is so. We go now.", None),
+        ("M4 goi1 nei5 bong1 ngo5.", None),
+        ("Ka³ta¹⁴ ndi⁴ ña¹.", None),
+        ("nei5 jau5 42 go3", SentenceFinding.NUMERAL),
+        ("Take B12.", SentenceFinding.NUMERAL),
+        ("It rains.\tmy own", SentenceFinding.TAB),
     ],
 )
 def test_a_sentence_is_judged_beside_the_rest(sentence: str, finding: SentenceFinding | None) -> None:
@@ -68,6 +73,44 @@ def test_one_sentence_takes_about_as_long_in_any_script() -> None:
     ]
     assert all(3.5 < reading_seconds(each) < 6 for each in translations)
     assert not any(finding for each in translations for finding in screen_sentences([each]))
+
+
+@pytest.mark.parametrize("tone", ["3", "55", "214", "³⁵"])
+def test_tone_digits_take_no_time_to_read(tone: str) -> None:
+    syllables = ["wo", "men", "lǜ", "tian"] * 7
+    toned = " ".join(each + tone for each in syllables)
+    assert reading_seconds(toned) == reading_seconds(" ".join(syllables))
+    assert screen_sentences([toned]) == [None]
+
+
+@pytest.mark.parametrize(
+    ("typed", "right"),
+    [("Yeswa a\u03b3i", "Yeswa aɣi"), ("Вӑл \u00e7ырать", "Вӑл ҫырать"), ("Tem \u043e livro", "Tem o livro")],
+)
+def test_a_letter_of_another_script_is_named_however_frequent(typed: str, right: str) -> None:
+    sentences = [f"{each} {right.split(maxsplit=1)[0] * count}" for count, each in enumerate([typed, right] * 3, 1)]
+    assert screen_sentences(sentences) == [SentenceFinding.OTHER_SCRIPT, None] * 3
+
+
+@pytest.mark.parametrize(
+    "sentences",
+    [["Pada kiša.", "Пада снег."], ["Это Google-карта.", "Где мой iPhone?"], ["我用iPhone。", "ฉันใช้iPhone"]],
+)
+def test_two_scripts_may_share_a_file_or_a_sentence(sentences: list[str]) -> None:
+    assert not any(screen_sentences(sentences))
+
+
+@pytest.mark.parametrize("lines", [["Sentence\tsource", *(f"{each}\tme" for each in PLAIN)], ["sentence", *PLAIN]])
+def test_a_sheet_that_was_saved_as_text_gives_only_its_sentences(tmp_path: Path, lines: list[str]) -> None:
+    assert sorted(post(tmp_path / "sheet.txt", "\r\n".join(lines))[0].sentences) == sorted(PLAIN)
+
+
+def test_a_quotation_across_sentences_is_refused_with_a_remedy_that_works(tmp_path: Path) -> None:
+    sentences = ['"Come here.', "The rain is coming.", 'Shut the door."', "I went."]
+    text = "\n".join(["sentence", *sentences])
+    with pytest.raises(HydraError, match=r"line 2: a quotation mark joins.*as \.txt"):
+        post(tmp_path / "story.csv", text)
+    assert sorted(post(tmp_path / "story.txt", text)[0].sentences) == sorted(sentences)
 
 
 def test_findings_name_their_lines_and_no_sentence_is_changed(tmp_path: Path) -> None:
@@ -97,7 +140,12 @@ def test_a_table_of_sentences_works_too(tmp_path: Path, name: str, lines: list[s
 
 
 @pytest.mark.parametrize(
-    ("name", "text", "reason"), [("a.txt", "1\n2\n...", "no sentence"), ("a.csv", "a,b\nx,y", "heading 'sentence'")]
+    ("name", "text", "reason"),
+    [
+        ("a.txt", "1\n2\n...", "no sentence"),
+        ("a.txt", "Go\tme\nCome\t", "has tabs.*heading 'sentence'"),
+        ("a.csv", "a,b\nx,y", "heading 'sentence'"),
+    ],
 )
 def test_a_file_without_sentences_is_refused(tmp_path: Path, name: str, text: str, reason: str) -> None:
     with pytest.raises(HydraError, match=reason):

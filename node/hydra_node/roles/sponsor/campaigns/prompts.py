@@ -140,6 +140,7 @@ def count_recordings(prompts: Prompts, hours: float, report: Report) -> int:
 
 def _screen(table: Table, places: Sequence[str], sentences: Sequence[str], *, details: bool) -> list[int]:
     """Name the sentences that are left out or doubted, and return the indices of those to post."""
+    _refuse_merged_lines(table, places, sentences)
     kept = []
     named = defaultdict(list)
     for index, finding in enumerate(screen_sentences(sentences)):
@@ -160,6 +161,18 @@ def _screen(table: Table, places: Sequence[str], sentences: Sequence[str], *, de
     return kept
 
 
+def _refuse_merged_lines(table: Table, places: Sequence[str], sentences: Sequence[str]) -> None:
+    """In a delimited file of one column, nothing tells a cell of several lines from a quotation that spans rows."""
+    if len(table.profiles) > 1 or not table.name.lower().endswith((".csv", ".tsv", ".txt")):
+        return
+    for place, sentence in zip(places, sentences, strict=True):
+        if "\n" in sentence.strip() or "\r" in sentence.strip():
+            raise InvalidDataError(
+                f"{place}: a quotation mark joins several lines into one sentence",
+                remedy="if each line is a sentence, save the file as .txt; if they are one, save it as .xlsx",
+            )
+
+
 def _find_supplied(table: Table, columns: Sequence[Column]) -> dict[str, str]:
     """Map each campaign column that the table supplies to the table's name for it. Empty columns do not count."""
     filled = [name for name, profile in table.profiles.items() if set(+profile.counts) - {"placeholder"}]
@@ -176,7 +189,7 @@ def _find_supplied(table: Table, columns: Sequence[Column]) -> dict[str, str]:
     wanted_kind = kind if kind in ("image", "audio") else "text"
     for column in columns:
         if column.kind == wanted_kind and column.role in ("input", "prompt", "completion"):
-            if table.name.lower().endswith((".csv", ".tsv")):
+            if table.name.lower().endswith((".csv", ".tsv", ".xlsx")):
                 table.report(f"the first line, {abbreviate(filled)}, is a heading; if it is a prompt, add one above it")
             return {column.name: filled[0]}
     return {}

@@ -11,8 +11,9 @@ from collections import Counter
 from collections.abc import Sequence
 from enum import StrEnum
 from functools import cache
+from itertools import groupby
 
-from hydra_node.datasets import audio
+from hydra_node.datasets import audio, unicode
 from hydra_node.evaluation.transcripts import normalize
 
 _PAUSE_SECONDS = 1.5  # before and after the speech together
@@ -24,6 +25,10 @@ _EAST_ASIAN = re.compile("CJK|IDEOGRAPH|HIRAGANA|KATAKANA|HANGUL|BOPOMOFO")  # o
 _ADDRESS = re.compile(r"://|www\.|\w@\w|\w\.(com|org|net|edu|gov)\b", re.IGNORECASE)
 _DOTTED = re.compile(r"\b\w\.\w|\b[A-ZА-Я]\w{0,3}\. \w")  # as in "e.g." and "Dr. Ada"
 _SPOKEN_PUNCTUATION = "%‰٪&@#*/\\§_"
+_TONE_DIGITS = re.compile(r"(?<=[^\W\d]|[\u0300-\u036f])(?<![\u0370-\u1dff\u2e80-\uffff])\d{1,3}(?!\d)")
+"""One to three digits after a Latin letter, as in Jyutping's "nei5 hou2" or Mixtec's "ka3ta14"."""
+_SUPERSCRIPTS = str.maketrans("⁰¹²³⁴⁵⁶⁷⁸⁹₀₁₂₃₄₅₆₇₈₉", "0123456789" * 2)
+_TWIN_SCRIPTS = frozenset({"LATIN", "GREEK", "CYRILLIC"})  # which have letters that look alike
 _USUAL_SCRIPT_SHARE = 0.2  # of the sentences; a language may be written in two scripts
 
 
@@ -34,6 +39,7 @@ class SentenceFinding(StrEnum):
     TOO_LONG = f"take a slow reader more than {audio.MAX_SECONDS} s"
     COPY = "repeat an earlier one"
     ADDRESS = "have an internet address"
+    TAB = "have a tab, as between two columns"
     NUMERAL = "have numerals"
     ABBREVIATION = "have an abbreviation or a symbol"
     OTHER_SCRIPT = "have letters of another script"
@@ -58,14 +64,16 @@ def screen_sentences(sentences: Sequence[str]) -> list[SentenceFinding | None]:
     findings = []
     for text, used_scripts in zip(sentences, scripts, strict=True):
         words = normalize(text)
+        toneless = _without_tones(text)
         applies = {
             SentenceFinding.NO_LETTERS: not any(map(str.isalpha, text)),
             SentenceFinding.TOO_LONG: _SLOW_READER * reading_seconds(text) > audio.MAX_SECONDS,
             SentenceFinding.COPY: words in seen,
             SentenceFinding.ADDRESS: bool(_ADDRESS.search(text)),
-            SentenceFinding.NUMERAL: any(unicodedata.category(each).startswith("N") for each in text),
-            SentenceFinding.ABBREVIATION: _has_abbreviation(text),
-            SentenceFinding.OTHER_SCRIPT: not used_scripts <= usual_scripts,
+            SentenceFinding.TAB: "\t" in text.strip(),
+            SentenceFinding.NUMERAL: any(unicodedata.category(each).startswith("N") for each in toneless),
+            SentenceFinding.ABBREVIATION: _has_abbreviation(toneless),
+            SentenceFinding.OTHER_SCRIPT: not used_scripts <= usual_scripts or _has_lookalike(text),
         }
         findings.append(next((finding for finding, is_found in applies.items() if is_found), None))
         seen.add(words)
@@ -74,12 +82,23 @@ def screen_sentences(sentences: Sequence[str]) -> list[SentenceFinding | None]:
 
 def reading_seconds(sentence: str) -> float:
     """Estimate the seconds that reading `sentence` aloud takes. A careful reader may take twice as long."""
-    return _PAUSE_SECONDS + _SECONDS_PER_SOUND * sum(map(_sounds_of, sentence))
+    return _PAUSE_SECONDS + _SECONDS_PER_SOUND * sum(map(_sounds_of, _without_tones(sentence)))
 
 
 def clip_seconds(sentences: Sequence[str]) -> int:
     """Return the limit, in whole seconds, on the length of a recording in a campaign for these sentences."""
     return min(math.ceil(_CLIP_ROOM * max(map(reading_seconds, sentences))), audio.MAX_SECONDS)
+
+
+def _without_tones(sentence: str) -> str:
+    """Remove the digits that mark tones, which take no time to say. They do so if at least half of the words have any.
+
+    Digits after capitals do not count towards that, since "B12" and "MP3" are read aloud.
+    """
+    plain = sentence.translate(_SUPERSCRIPTS)
+    words = [word for word in plain.split() if any(map(str.isalpha, word))]
+    toned = sum(not word.isupper() and _TONE_DIGITS.search(word) is not None for word in words)
+    return _TONE_DIGITS.sub("", plain) if 2 * toned >= len(words) else sentence
 
 
 @cache
@@ -106,6 +125,22 @@ def _script_of(character: str) -> str:
         return ""
     name = unicodedata.name(character, "")
     return "CJK" if _EAST_ASIAN.search(name) else name.partition(" ")[0]
+
+
+def _has_lookalike(text: str) -> bool:
+    """Return whether a word mixes scripts, or a lone letter has another script than the sentence's words.
+
+    A keyboard that lacks a letter makes people type its twin everywhere, so that it is not rare in the file.
+    """
+    words = [
+        [script for script in map(_script_of, letters) if script not in ("", "CJK")]
+        for word in unicode.words(unicodedata.normalize("NFKC", text))
+        for _, letters in groupby(word, key=lambda each: unicodedata.category(each)[0] in "LM")
+    ]
+    alphabets = {word[0] for word in words if len(word) > 1}
+    lone = {word[0] for word in words if len(word) == 1}
+    has_stray = bool(alphabets & _TWIN_SCRIPTS and lone & _TWIN_SCRIPTS - alphabets)
+    return has_stray or any(len(set(word)) > 1 for word in words)
 
 
 def _has_abbreviation(text: str) -> bool:
