@@ -17,6 +17,7 @@ from hydra_node.datasets import audio
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.evaluation.metrics import UNSCORED, Metric, Prediction, predict_label
+from hydra_node.evaluation.orthography import Orthography
 from hydra_node.evaluation.transcripts import count_character_errors
 from hydra_node.models import builtin
 from hydra_node.models.draft import IGNORE_INDEX
@@ -153,11 +154,14 @@ def _transcribe(model: Any, folder: Path, recipe: TransformersRecipe, rows: Iter
     [transcript] = with_role(recipe.columns, "completion")
     processor = whisper.load_processor(model, folder)
     remaining = iter(rows)
+    pairs: list[tuple[str, str]] = []
     while batch := list(islice(remaining, _BATCH_ROWS)):
         sounds = [audio.to_waveform(row[recording.name]) for row in batch]
-        for row, written in zip(batch, transcribe(model.float(), processor, sounds), strict=True):
-            said = row[transcript.name] or ""
-            yield Prediction(*count_character_errors(said, written), written, said)
+        truths = [row[transcript.name] or "" for row in batch]
+        pairs += zip(truths, transcribe(model.float(), processor, sounds), strict=True)
+    orthography = Orthography.of(said for said, _ in pairs)
+    for said, written in pairs:
+        yield Prediction(*count_character_errors(said, written, orthography), written, said)
 
 
 @dataclass(frozen=True)

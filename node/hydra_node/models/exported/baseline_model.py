@@ -47,7 +47,7 @@ class BaselineModel:
         method: The kind of model, which determines the features and the arrays.
         arrays: Every model has a `bias` of shape (outputs,). Boosting adds the nodes of all trees, as the arrays
             `feature`, `threshold`, `left`, `right` and `value`, and for each tree its `root` node and its `output`. Any
-            other method adds a `weight` of shape (outputs, features), and n-grams also each feature's `bucket` and `idf`.
+            other method adds a `weight` of shape (outputs, features), and n-grams a `bucket` and an `idf` (features,).
         classes: The name of each output. Empty for a regression.
         buckets: For character n-grams, the number of buckets into which they are hashed.
     """

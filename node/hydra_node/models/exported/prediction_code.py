@@ -68,7 +68,7 @@ fast_model = faster_whisper.WhisperModel("faster", compute_type="float32")
 def predict_faster(path):
     texts = []
     for piece in split_at_pauses(read_sound(path), lengths):
-        segments, _ = fast_model.transcribe(piece, max_new_tokens=token_limit(piece, lengths), **options)
+        segments, _ = fast_model.transcribe(amplify(piece), max_new_tokens=token_limit(piece, lengths), **options)
         texts += [segment.text for segment in segments]
     return "".join(texts).strip()
 ```

@@ -374,7 +374,7 @@ class ReadabilityCheck:
         """Yield a row's texts, except system prompts, with which a contributor could make good rows look unreadable."""
         for column in self.columns:
             cell = row[column.name]
-            if column.kind == "text" and column.role != "system":
+            if column.kind == "text" and column.role not in ("system", "tools"):
                 yield column, cell or ""
             elif column.kind == "messages":
                 yield from ((column, message["content"]) for message in cell or () if message["role"] != "system")

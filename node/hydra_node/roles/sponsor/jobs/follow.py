@@ -52,6 +52,7 @@ from hydra_node.roles.sponsor.jobs.checkpoints.tracker import POLL_SECONDS, Curv
 from hydra_node.roles.sponsor.jobs.trained_model import find_model
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
+from hydra_node.system import power
 
 _log = logging.getLogger(__name__)
 
@@ -240,7 +241,7 @@ async def follow(session: Session, host: Host, report: Listener, number: int, ex
     node.
     """
     client = session.signer
-    with hint_at_resuming(client, number, report):
+    with hint_at_resuming(client, number, report), power.stay_awake():
         recovery = await recovery_for(client, host, number, report)
         await recovery.run(partial(_serve, session, host, report, number, exporter))
         if exporter is None:

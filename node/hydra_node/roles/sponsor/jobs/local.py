@@ -44,7 +44,7 @@ from hydra_node.runner.local_training import run_stoppable, train_alone
 from hydra_node.session import config
 from hydra_node.session.operation import report_if_canceled
 from hydra_node.session.session import Session
-from hydra_node.system import filesystem
+from hydra_node.system import filesystem, power
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.filesystem import write_private
 from hydra_node.system.options import require_type
@@ -90,7 +90,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
             filesystem.discard(folder)
         return exported
 
-    with temporary_store() as store:
+    with power.stay_awake(), temporary_store() as store:
         return session.run(work)
 
 

@@ -5,8 +5,9 @@ from collections.abc import Sequence
 
 from hydra_node.compute.spec import describe_model, job_title
 from hydra_node.datasets import columns
+from hydra_node.datasets.exporting import licenses
 from hydra_node.datasets.exporting.card import describe_consent, escape_markdown
-from hydra_node.datasets.lineage import NO_LICENSE, DataTerms, Lineage
+from hydra_node.datasets.lineage import Lineage
 from hydra_node.evaluation.results import Assessment
 from hydra_node.evaluation.validation_text import describe_results, markdown_table
 from hydra_node.models.exported.baseline_model import BaselineMethod
@@ -48,14 +49,6 @@ def _metrics_section(trained: TrainedModel, assessment: Assessment | None) -> st
         lines.append("- A checkpoint that was chosen on these rows scores a little better on them than on new ones.")
     marked = "" if assessment and assessment.exports_baseline else checkpoint
     return "\n".join([*lines, "", markdown_table(trained.curve, marked)])
-
-
-def _license_header(model_license: str, terms: Sequence[DataTerms]) -> dict[str, str]:
-    """Return the license that the hub shows. The base model's alone would hide, say, that the data is noncommercial."""
-    without_further_conditions = {"", NO_LICENSE, "cc0-1.0", model_license.lower()}
-    if all(each.license.lower() in without_further_conditions for each in terms):
-        return {"license": model_license}
-    return {"license": "other", "base_model_license": model_license}
 
 
 def _usage(recipe: Recipe, baseline_method: BaselineMethod | None) -> str:
@@ -127,7 +120,7 @@ def render_card(
     """
     spec = trained.spec
     origin = spec.provenance
-    header = _license_header(origin.model_license, origin.data_terms)
+    header = licenses.model_header(origin.model_license, origin.data_terms)
     header["base_model"] = origin.model if origin.revision else ""
     if isinstance(recipe, TransformersRecipe):
         header |= {"library_name": "transformers", "pipeline_tag": recipe.task.traits.pipeline}
@@ -162,7 +155,7 @@ def render_card(
             facts["Base model"] = origin.model
             header["pipeline_tag"] = ""  # a pipeline would not use the baseline's output layer
         else:
-            header = _license_header("", origin.data_terms)
+            header = licenses.model_header("", origin.data_terms)
     elif assessment and assessment.exports_baseline:
         facts["Checkpoint"] = "before training, which has made the model worse"
     return _CARD.format(
