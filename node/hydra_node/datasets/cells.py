@@ -1,6 +1,6 @@
 """The bytes of one value in a campaign's item. All numbers are little-endian.
 
-    number      a finite float64 other than -0.0
+    number      a finite float64 other than -0.0; a date is its whole seconds since 1970
     category    its name in UTF-8
     text        UTF-8
     array       its elements in C order
@@ -26,7 +26,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import audio, unicode
+from hydra_node.datasets import audio, dates, unicode
 from hydra_node.datasets.columns import ChatMessage, Column, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, TooLongError
 from hydra_node.system.schema import count_json_values
@@ -90,7 +90,7 @@ def encode(column: Column, value: Any) -> bytes:
     """
     match column.kind:
         case "number":
-            return _encode_number(value)
+            return _encode_number(column, value)
         case "array":
             return _encode_array(column, value)
         case "image":
@@ -134,9 +134,11 @@ def parse(column: Column, cell: bytes) -> Any:
     return msgspec.json.decode(_bounded(cell), type=list[ChatMessage])
 
 
-def _encode_number(number: float) -> bytes:
+def _encode_number(column: Column, number: float) -> bytes:
     if not abs(number) <= _MAX_NUMBER:
         raise ValueError(f"{number} is not a finite number")
+    if column.date and (number % 1 or not dates.EARLIEST <= number <= dates.LATEST):
+        raise ValueError("the date is not a whole second of the calendar")
     return _NUMBER.pack(number + 0.0)  # adding zero turns -0.0 into 0.0
 
 

@@ -8,6 +8,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 
 import msgspec
 
+from hydra_node.datasets.dates import DateOrder
 from hydra_node.datasets.errors import MalformedManifestError
 
 MAX_COLUMNS = 10_000
@@ -64,6 +65,7 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         mean: Built-in models receive numbers and arrays as `(value - mean) / scale`.
         scale: The divisor in that formula.
         missing: Whether the column has missing values.
+        date: Set if the column's numbers are dates, in seconds since 1970. See `dates`.
     """
 
     name: str
@@ -75,6 +77,7 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     mean: float = 0.0
     scale: float = 1.0
     missing: bool = False
+    date: DateOrder | None = None
 
     @cached_property
     def indices(self) -> dict[str, int]:
@@ -92,6 +95,8 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
     def describe(self) -> str:
         """Return a summary of the type, such as "category (2: cat, dog)"."""
+        if self.date:
+            return "date" if self.date is DateOrder.EVIDENT else f"date ({self.date})"
         if self.kind == "category":
             return f"{self.kind} ({len(self.names):,}: {abbreviate(self.names)})"
         return f"array {list(self.shape)} of {self.dtype}" if self.kind == "array" else self.kind
@@ -123,6 +128,7 @@ def check_columns(columns: Sequence[Column]) -> None:
             "image shape": column.kind != "image" or (len(shape) != 1 and shape[2:] in ((), (3,))),
             "dtype": column.kind != "array" or column.dtype in ("uint8", "int32", "float32"),
             "mean or scale": math.isfinite(column.mean) and 0 < column.scale < math.inf,
+            "date": not column.date or column.kind == "number",
             "names": len(set(column.names)) == len(column.names),
         }
         for field, valid in requirements.items():

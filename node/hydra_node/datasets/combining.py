@@ -147,7 +147,7 @@ def _form(column: Column) -> str:
     """Describe what must be equal in all sources."""
     if column.kind == "array":
         return f"arrays of shape {list(column.shape)} with --scale {column.scale:g}"
-    return f"values of the kind {column.kind}"
+    return "dates" if column.date else f"values of the kind {column.kind}"
 
 
 def _merge(versions: Sequence[Column]) -> Column:

@@ -2,7 +2,7 @@
 
 Categories are one-hot encoded (all zeros if missing). A number column with missing values becomes the value, or the
 column's mean, followed by a missing-value indicator. Images are resized, and are channels-first in [0, 1].
-Several columns are flattened and concatenated.
+A date becomes several features: see `dates`. Several columns are flattened and concatenated.
 """
 
 import math
@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import images
+from hydra_node.datasets import dates, images
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
 
@@ -56,7 +56,7 @@ def never_missing(column: Column) -> bool:
     The built-in networks get no missing-value indicator for such a column, so they cannot represent an empty cell in
     it.
     """
-    return column.kind == "number" and column.role == "input" and not column.missing
+    return column.kind == "number" and column.role == "input" and not (column.missing or column.date)
 
 
 def to_features(columns: Sequence[Column], rows: Sequence[Row]) -> NDArray[np.float32]:
@@ -81,6 +81,8 @@ def to_features(columns: Sequence[Column], rows: Sequence[Row]) -> NDArray[np.fl
 
 
 def _shape(column: Column) -> tuple[int, ...]:
+    if column.date:
+        return (dates.DATE_FEATURES,)
     if column.kind == "image":
         return column.shape[2:] + column.shape[:2]
     if column.kind == "number":
@@ -93,6 +95,8 @@ def _shape(column: Column) -> tuple[int, ...]:
 def _encode(column: Column, values: list[Any]) -> NDArray[Any]:
     if column.kind == "category":
         return np.equal.outer(np.array(values, np.float64), np.arange(len(column.names)))
+    if column.date:
+        return dates.date_features(np.array(values, np.float64), column.mean, column.scale)
     if column.kind == "number" and column.missing:
         numbers = np.array(values, np.float64)
         filled = np.nan_to_num(numbers, nan=column.mean)

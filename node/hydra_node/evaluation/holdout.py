@@ -176,7 +176,7 @@ class HoldoutRows:
         return found
 
     def _group_column(self, name: str) -> Column:
-        """Return how to read a column's groups: as numbers, dates or names, and like the model if that reads it."""
+        """Return how to read a column's groups: as numbers or as names, and like the model if that reads it."""
         suitable = [each for each, profile in self.table.profiles.items() if profile.scalars]
         if name not in suitable:
             raise InvalidDataError(
@@ -186,7 +186,7 @@ class HoldoutRows:
                 "with file_name, label and that column",
             )
         known = self.columns.get(name, Column(name, self.table.profiles[name].kind))
-        return Column(known.name, "number" if known.kind == "number" else "text", "unused")
+        return Column(known.name, "number" if known.kind == "number" and not known.date else "text", "unused")
 
 
 def _inputs(columns: Sequence[Column]) -> list[Column]:

@@ -271,11 +271,12 @@ def test_a_table_row_is_exact_and_is_withdrawn_from_another_phone(
 
 
 def test_typed_cells_are_read_as_they_were_meant(host: Hosted, browser: Browser, tmp_path: Path) -> None:
-    lines = [f"{n * 17 % 41}.5,{['Lima', 'Pune'][n // 20]},c{n % 2}" for n in range(40)]
-    campaign, link = invite(host, write(tmp_path / "birds.csv", "length,city,label", *lines))
+    lines = [f"2024-03-{n * 7 % 28 + 1:02},{n * 17 % 41}.5,{['Lima', 'Pune'][n // 20]},c{n % 2}" for n in range(40)]
+    campaign, link = invite(host, write(tmp_path / "birds.csv", "seen,length,city,label", *lines))
     page = join(new_phone(browser), link, campaign)
 
     def add(length: str) -> None:
+        page.get_by_label("seen", exact=True).fill("2024-04-01")
         page.get_by_label("length").clear()
         page.get_by_label("length").press_sequentially(length)
         page.get_by_label("city").fill("lima")
@@ -289,7 +290,7 @@ def test_typed_cells_are_read_as_they_were_meant(host: Hosted, browser: Browser,
         add(length)
         shows(page, "#count", f"{count} added")
         row = page.locator("#items li", has_text=meant)
-        expect(row.locator(".cell div")).to_have_text([meant, "Lima"])
+        expect(row.locator(".cell div")).to_have_text(["2024-04-01", meant, "Lima"])
     check_layout(page, "rows-typed")
 
 

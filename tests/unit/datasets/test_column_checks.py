@@ -100,8 +100,8 @@ def test_a_row_of_units_is_left_out_but_one_odd_value_is_refused(read):
     "columns",
     [
         {"year": list(range(1990, 2020)), "shop_id": [1, 2], "weight": [0, 70], "status": ["rejected", "open"]},
-        {"device_id": [1, 2], "start": [3, 4]},
-        {"latitude": [37.88], "longitude": [-122.23], "rating": [1, 5], "approved": [0, 1]},
+        {"timestamp": [f"2025-04-{n:02} 09:00:00" for n in NUMBERS], "device_id": [1, 2], "start": [3, 4]},
+        {"pickup_time": TIMES, "latitude": [37.88], "longitude": [-122.23], "rating": [1, 5], "approved": [0, 1]},
         {"location": [560001], "lat_accel": [1.2345], "long_accel": [1.2345], "price_excl": [3, 4]},
         {"longitud": [5.123], "lat_ms": [12.345], "NO": [n / 7 for n in NUMBERS]},
     ],
@@ -115,7 +115,7 @@ def test_ordinary_columns_are_inputs(read, columns):
     [
         ({"Nambari": NUMBERS} | ANSWERS, [[*ANSWERS], ["Nambari", *ANSWERS]]),
         ({"Muda": [1_744_000_017 + 61 * n for n in NUMBERS]} | ANSWERS, [[*ANSWERS], ["Muda", *ANSWERS]]),
-        ({"sold": [f"2025-04-{n:02}" for n in NUMBERS]} | ANSWERS, [[*ANSWERS]]),
+        ({"Muhuri wa muda": TIMES} | ANSWERS, [[*ANSWERS], ["Muhuri wa muda", *ANSWERS]]),
         ({"Anything else?": PROSE} | ANSWERS, [["Anything else?", "label"], [*ANSWERS]]),
         ({"Comment": PROSE} | ANSWERS, [["Comment", "label"], [*ANSWERS]]),
         ({"pay": [f"${n},000" for n in NUMBERS], "Seen": [f"{n}.5 %" for n in NUMBERS]} | ANSWERS, [[*ANSWERS]]),

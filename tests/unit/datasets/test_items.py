@@ -10,12 +10,13 @@ from hypothesis import strategies as st
 
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
+from hydra_node.datasets.dates import DateOrder
 from hydra_node.datasets.errors import InvalidDataError, MalformedSubmissionError
 from hydra_node.ipfs.ipld import dag
 
 COLUMNS = (
     Column("number", "number"),
-    Column("gap", "number"),
+    Column("date", "number", date=DateOrder.EVIDENT),
     Column("group", "category", "unused", shape=(8,)),
     Column("label", "category", "label", names=("a", "b")),
     Column("text", "text", shape=(8,)),
@@ -27,7 +28,7 @@ COLUMNS = (
 )
 ROW = {
     "number": 397317001.0,
-    "gap": None,
+    "date": None,
     "group": "süd",
     "label": "b",
     "text": " Hi\n",
@@ -46,7 +47,7 @@ def test_a_row_of_every_kind_comes_back_exactly():
 
 
 def test_the_bytes_are_those_that_other_clients_write():
-    columns = [column for column in COLUMNS if column.name in ("gap", "label", "image", "audio")]
+    columns = [column for column in COLUMNS if column.name in ("date", "label", "image", "audio")]
     assert items.encode(columns, ROW) == bytes.fromhex("ffffffff 01000000 62 06000000 02000100 0102 04000000 feff0300")
 
 
@@ -57,6 +58,8 @@ def test_the_bytes_are_those_that_other_clients_write():
         ("number", struct.pack("<d", np.nan), "finite"),
         ("number", struct.pack("<d", 1e300), "finite"),
         ("number", struct.pack("<d", -0.0), "canonical"),
+        ("date", struct.pack("<d", 0.5), "whole second"),
+        ("date", struct.pack("<d", 1e18), "calendar"),
         ("group", b"", "plain name"),
         ("group", b"south ", "plain name"),
         ("group", b"southwest", "at most 8"),

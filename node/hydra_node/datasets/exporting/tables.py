@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from hydra_node.datasets import audio
+from hydra_node.datasets import audio, dates
 from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.exporting.provenance import provenance_columns
 from hydra_node.datasets.sharded import DatasetReader
@@ -69,11 +69,15 @@ def write_rows(
             cells = {name: [_export_value(row[name]) for row in rows] for name in types}
             for name, names in spelled_out.items():
                 cells[name] = names.take(pa.array(cells[name], pa.int64()))
+            for name in (column.name for column in columns if column.date):
+                cells[name] = [None if each is None else dates.to_datetime(each) for each in cells[name]]
             cells |= {name: column.take(pa.array(batch, pa.int64())) for name, column in added.items()}
             writer.write_table(pa.table(cells, schema=schema))
 
 
 def _export_type(data: DatasetReader, column: Column) -> Any:
+    if column.date:
+        return pa.timestamp("s")
     if column.kind == "messages":
         used = {name for row in data for message in row[column.name] or () for name in message}
         names = ["role", "content", *sorted(used - {"role", "content"})]

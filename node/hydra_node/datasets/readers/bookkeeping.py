@@ -36,7 +36,7 @@ _SUBMISSION_TIME = (
     r"|отметка_времени|позначка_часу|タイムスタンプ|时间戳记?|時間戳記|提交时间|타임스탬프|طابع_زمني|ประทับเวลา|टाइमस्टैम्प"
 )
 _EVENT_TIME = r".*(date|time|day|_at).*"
-# Not `values.is_date`: a timestamp must be recognized even in an unusual form, such as with "午後".
+# Not `values.is_date`: a timestamp must be recognized even in a form that cannot be read, such as with "午後".
 _MOMENT = re.compile(
     r"\D{0,20}\d{1,4}\D{1,14}\d{1,4}(\D{1,3}\d{1,4})?\D{1,8}\d\d?[:.](?P<minute>\d\d)([:.](?P<second>\d\d))?.{0,20}"
 )

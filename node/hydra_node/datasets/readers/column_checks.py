@@ -176,12 +176,12 @@ def _is_speech(roles: Roles) -> bool:
 
 
 def _check_table(unused: Profiles) -> None:
-    """Refuse columns that a table's model cannot read, such as "$52,000", dates or lists. They may matter most."""
+    """Refuse columns that a table's model cannot read, such as "$52,000" or lists. They may matter most."""
     lost = [name for name, profile in unused.items() if profile.scalars or profile.counts["nested"]]
     if lost:
         raise InvalidDataError(
             f"the model cannot read these columns: {abbreviate(lost)}",
-            expected="numbers without units or thousands separators, or repeated categories",
+            expected="numbers without units or thousands separators, dates such as 2024-12-31, or repeated categories",
             remedy=f"rewrite them in such a form, or pass {spell_option('--drop', *lost)} to leave them out",
         )
 

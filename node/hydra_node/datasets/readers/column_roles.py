@@ -138,7 +138,7 @@ def _without_audio(
         labels.refuse_lists(label, profiles[label])
     rest = {name: each for name, each in profiles.items() if name != label and name not in omitted}
     roles = _given(profiles, options.image, "image", "input") or _given(profiles, options.text, "text", "input")
-    roles = roles or _inputs(rest, has_label=bool(label))
+    roles = roles or _inputs(rest, declared, has_label=bool(label))
     if not label and [kind for kind, _ in roles.values()] != ["text"]:
         raise _unclear("the label", profiles, "--label with its name, or sort images into class folders")
     if not roles or label in roles:
@@ -301,13 +301,13 @@ def _histories(profiles: Profiles) -> list[str]:
     return [name for name in _named(profiles, _HISTORIES) if all(each[0] == "[" for each in profiles[name].names)]
 
 
-def _inputs(profiles: Profiles, *, has_label: bool) -> Roles:
-    """Return the inputs: an image, or else one or two texts, or else all numbers, categories and arrays."""
+def _inputs(profiles: Profiles, declared: Collection[str], *, has_label: bool) -> Roles:
+    """Return the inputs: an image, or else one or two texts, or else all numbers, dates, categories and arrays."""
     pictures = _of_kind(profiles, "image")
     if pictures:
         return {_single(pictures, "--image"): ("image", "input")}
-    undated = {name: profile for name, profile in profiles.items() if not profile.has_dates}
-    strings = [name for name in _of_kind(undated, "text", "category") if profiles[name].counts["word"]]
+    words = _of_kind(profiles, "text", "category")
+    strings = [name for name in words if profiles[name].counts["word"] and not profiles[name].has_dates]
     candidates = (_named(strings, names) for names in _PAIRS)
     pair = next((found for found in candidates if len(found) == 2), [])
     texts = pair or _named(profiles, ("text",)) or _named(strings, _TEXTS)
@@ -321,7 +321,9 @@ def _inputs(profiles: Profiles, *, has_label: bool) -> Roles:
         raise _unclear("the input", texts, f"--text with one or two of them{others}")
     if texts:
         return dict.fromkeys(texts, ("text", "input"))
-    return {name: (profiles[name].kind, "input") for name in _of_kind(undated, "number", "category", "array")}
+    kinds: dict[str, Kind] = {name: profile.kind for name, profile in profiles.items()}
+    kinds |= {name: "number" for name in words if profiles[name].has_dates and name not in declared}
+    return {name: (kind, "input") for name, kind in kinds.items() if kind in ("number", "category", "array")}
 
 
 def _given(profiles: Profiles, option: str, kind: Kind, role: Role) -> Roles:

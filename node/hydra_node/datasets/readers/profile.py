@@ -10,6 +10,7 @@ import numpy as np
 
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import Kind
+from hydra_node.datasets.dates import DateTally
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import conversations, values
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, list_length, parse, to_image, to_text
@@ -17,7 +18,6 @@ from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, list_
 MAX_CATEGORIES = 1000
 _FEW = 20
 _PROSE_BYTES = 20
-_MOSTLY = 0.9
 _CODE = re.compile(r"0\d+|\d{17,}")
 _THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2}[,.]\d{3}")
 
@@ -25,13 +25,12 @@ Form = Literal[
     "word",  # any string that is not a number or a placeholder
     "phrase",  # a word with spaces, or in a script that may have none
     "placeholder",  # such as NA
-    "date",
     "number", "fraction", "comma", "comma or thousands", "point", "point or thousands",
     "code",  # digits that a float would change, such as 007
     "list", "list of several", "array", "nested", "messages", "message fields",
     "image", "color", "pages", "audio", "unread file",
 ]  # fmt: skip
-"""A property of one raw cell of a user's file, such as being a number, a date or an image.
+"""A property of one raw cell of a user's file, such as being a number or an image.
 
 A cell may have several. `ColumnProfile` counts them in order to infer the type of the cell's column.
 """
@@ -69,6 +68,7 @@ class ColumnProfile:
         high: The largest number, also within arrays.
         mean: The mean of the numbers.
         squares: The sum of the numbers' squared deviations from `mean`.
+        dates: The values that are dates.
     """
 
     max_names: int = MAX_CATEGORIES
@@ -88,6 +88,7 @@ class ColumnProfile:
     high: float = -math.inf
     mean: float = 0.0
     squares: float = 0.0
+    dates: DateTally = field(default_factory=DateTally)
 
     def add(self, value: Any, where: str) -> None:
         """Update the statistics with one cell, whose row is at the location `where`.
@@ -132,8 +133,9 @@ class ColumnProfile:
 
     @property
     def has_dates(self) -> bool:
-        """Whether nearly all values are dates, which no model reads."""
-        return self.counts["date"] > _MOSTLY * self.scalars
+        """Whether the values are dates. A few others among them are errors, which conversion reports."""
+        dated = self.dates.days + self.dates.fragments
+        return 2 * self.dates.days > self.scalars or 0 < dated == self.scalars
 
     @property
     def is_prose(self) -> bool:
@@ -183,8 +185,7 @@ class ColumnProfile:
             return
         self._count("word", where)
         self.total_bytes += size
-        if values.is_date(name):
-            self._count("date", where)
+        self.dates.add(name)
         if " " in name or not name.isascii():
             self._count("phrase", where)
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from hydra_node.datasets import audio
+from hydra_node.datasets import audio, dates
 from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, no_effect_error, spell_option
 from hydra_node.datasets.lineage import Lineage
@@ -369,7 +369,7 @@ class Table:
         self.screen(columns)
         for name, column in columns.items():
             self._check(name, column)
-        converters = {name: values.converter(column) for name, column in columns.items()}
+        converters = {name: values.converter(self._as_written(name, column)) for name, column in columns.items()}
         skipped = 0
         for _, where, record in self._records("converted"):
             row = {}
@@ -382,8 +382,7 @@ class Table:
                     raise _invalid(where, name, error, remedy) from error
                 skipped += 1
             except (ValueError, TypeError) as error:
-                remedy = self._number_remedy(name) if isinstance(error, values.NotANumberError) else ""
-                raise _invalid(where, name, error, remedy) from error
+                raise _invalid(where, name, error, self._cell_remedy(name, columns[name], error)) from error
             else:
                 yield where, row
         if skipped:
@@ -400,11 +399,25 @@ class Table:
         origins = dict(zip((where for where, _ in self._source), self.lineage.row_origins(), strict=False))
         return Lineage.of(self.lineage.terms, (origins[where] for where in places))
 
-    def _number_remedy(self, name: str) -> str:
-        remedy = "replace each such value with a plain number, or with an empty cell if it is missing"
-        if name in self._optional:
-            remedy += f", or pass {spell_option('--drop', name)} to leave the column out"
-        return remedy
+    def _cell_remedy(self, name: str, column: Column, error: Exception) -> str:
+        if isinstance(error, values.NotANumberError):
+            rewrite = "replace each such value with a plain number, or with an empty cell if it is missing"
+            return ", ".join(filter(None, (rewrite, self._or_drop(name))))
+        return self._or_drop(name) if column.date else ""  # an error about a date says itself how to write one
+
+    def _or_drop(self, name: str) -> str:
+        """Return the end of a remedy that offers to leave a column out, or "" if the column is required."""
+        return f"or pass {spell_option('--drop', name)} to leave the column out" if name in self._optional else ""
+
+    def _date_order(self, name: str, known: dates.DateOrder) -> dates.DateOrder:
+        try:
+            return self.profiles[name].dates.order(known)
+        except ValueError as error:
+            raise _invalid(self.name, name, error, self._or_drop(name)) from error
+
+    def _as_written(self, name: str, column: Column) -> Column:
+        """Return a column with this source's order of day and month, which may differ from that of other data."""
+        return replace(column, date=self._date_order(name, column.date)) if column.date else column
 
     def _extended(self, name: str, column: Column) -> Column:
         """Return another dataset's column with this table's missing values, further categories and type of array."""
@@ -541,6 +554,8 @@ class Table:
 
     def _number_column(self, name: str, role: Role) -> Column:
         profile = self.profiles[name]
+        if role == "input" and profile.has_dates:
+            return self._date_column(name)
         count = profile.counts["number"]
         if not count:
             raise _invalid(self.name, name, "it has no numbers", "name another column with --label")
@@ -550,6 +565,14 @@ class Table:
             mean = profile.mean
             scale = math.sqrt(profile.squares / count) or 1.0
         return Column(name, "number", role, mean=mean, scale=scale, missing=count < self.count)
+
+    def _date_column(self, name: str) -> Column:
+        order = self._date_order(name, dates.DateOrder.EVIDENT)
+        sums = self.profiles[name].dates.sums[order]
+        column = Column(name, "number", missing=sums.count < self.count, date=order)
+        if not sums.count:  # all dates are incomplete, which conversion reports with a row
+            return column
+        return replace(column, mean=sums.total / sums.count, scale=max(sums.deviation, float(dates.DAY)))
 
     def _categories(self, name: str, role: Role) -> tuple[str, ...]:
         profile = self.profiles[name]
@@ -583,7 +606,11 @@ class Table:
         if column.role == "unused":
             return f"  {column.name!r}: not used for training, but published with the dataset (see --drop)"
         facts = [column.role, column.describe()]
-        if column.kind in ("number", "array"):
+        if column.date:
+            sums = profile.dates.sums[column.date]
+            first, last = (dates.to_datetime(each).date() for each in (sums.first, sums.last))
+            facts += [f"from {first} to {last}"] if sums.count else []
+        elif column.kind in ("number", "array"):
             facts.append(f"from {profile.low:g} to {profile.high:g}")
         gaps = self.count - profile.scalars
         if column.missing and gaps:

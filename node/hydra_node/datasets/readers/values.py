@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import audio, items, unicode
+from hydra_node.datasets import audio, dates, items, unicode
 from hydra_node.datasets.columns import Column, abbreviate
 from hydra_node.datasets.readers.conversations import to_messages, to_tools
 
@@ -38,13 +38,6 @@ _SIGNS = str.maketrans("\u2212\uff0d\u066b\uff0e", "--..", "\u061c\u066c\u200e\u
 _MAX_FLOAT32 = float(np.finfo(np.float32).max)
 _ITEM = re.compile(r"""'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+"|-?\d++(?:\.\d*+)?+|true|false|True|False""")
 _WRITTEN_LIST = re.compile(rf"\s*+\[\s*+(?:(?:{_ITEM.pattern})[,\s]*+)*+\]\s*+")
-_MONTH = r"(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]{0,6}\.?"
-_DATE = re.compile(
-    r"(\d{4}[-/.年년] ?\d\d?[-/.月월] ?\d\d?[.日일]?|\d\d?[-/.] ?\d\d?[-/.] ?\d{4}"
-    rf"|\d\d?[ -]{_MONTH}[ -]\d{{4}}|{_MONTH} \d\d?,? \d{{4}})"
-    r"((T|,? )\d\d?:\d\d[\d:.,]*(\s?[ap]m)?\s?[A-Z]{0,4}[-+\d:]*)?",
-    re.IGNORECASE,
-)
 
 
 @dataclass(frozen=True)
@@ -98,8 +91,8 @@ def parse(text: str) -> tuple[str, float | None]:
 
 
 def is_date(name: str) -> bool:
-    """Return whether a cell's normalized text is a date with a year of four digits, and perhaps a time of day."""
-    return _DATE.fullmatch(name) is not None
+    """Return whether a cell's normalized text is a date, perhaps with a time of day."""
+    return bool(dates.date_readings(name))
 
 
 def is_number_or_date(name: str) -> bool:
@@ -117,7 +110,7 @@ def converter(column: Column) -> Callable[[Any], Any]:
         return to_tools
     converters: dict[str, Callable[[Any], Any]] = {
         "text": to_text,
-        "number": _to_number,
+        "number": partial(_to_date, column.date) if column.date else _to_number,
         "category": partial(_to_category, column.names, index_spellings(column.names)),
         "image": to_image,
         "audio": _to_clip,
@@ -161,6 +154,11 @@ def _to_number(value: Any) -> float | None:
     if name not in MISSING and (number is None or abs(number) > _MAX_FLOAT32):
         raise NotANumberError(f"{name[:60]!r} is not a finite number")
     return number
+
+
+def _to_date(order: dates.DateOrder, value: Any) -> float | None:
+    name = to_name(value)
+    return None if name in MISSING else float(dates.parse_date(name, order))
 
 
 def to_name(value: Any) -> str:

@@ -16,7 +16,7 @@ from typing import Any
 
 from PIL import Image
 
-from hydra_node.datasets import items
+from hydra_node.datasets import dates, items
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -72,6 +72,8 @@ def _preview(column: Column, value: Any, max_side: int) -> Preview:
 
 def _format(column: Column, value: Any) -> str:
     match column.kind:
+        case "number" if column.date:
+            return str(dates.to_datetime(value)).removesuffix(" 00:00:00")
         case "number":
             return repr(value).removesuffix(".0")
         case "messages":

@@ -80,6 +80,7 @@ def describe_column(policy: CampaignPolicy, column: Column) -> dict[str, Any]:
         "role": column.role,
         "names": column.names if column.role == "label" else column.names[:MAX_SUGGESTIONS],
         "shape": column.shape,
+        "date": column.date is not None,
         "optional": items.is_optional(column),
         "asked": how_asked(policy, column),
     }

@@ -1,8 +1,9 @@
 """Run an exported `mlp` or `cnn`, or the baseline that was exported in its place, with NumPy.
 
-Hydra copies this module's code into the model's card and `predict.py`, so the module must not import anything from
-Hydra. People run that code, and an untrusted sponsor may have named the columns and classes. So all names come from the
-JSON file that `weights.write_description` writes. Cells become features as they do in `datasets.features`.
+Hydra copies this module's code into the model's card and `predict.py`, together with that of the modules that it
+imports from Hydra. Those must be in `datasets`, and must import nothing from Hydra themselves. People run that code,
+and an untrusted sponsor may have named the columns and classes. So all names come from the JSON file that
+`weights.write_description` writes. Cells become features as they do in `datasets.features`.
 """
 
 import json
@@ -16,6 +17,8 @@ from typing import Any, NamedTuple, Self
 import numpy as np
 from PIL import Image, ImageOps
 from safetensors.numpy import load_file
+
+from hydra_node.datasets.dates import DateOrder, DateTally, date_features, parse_date
 
 DESCRIPTION_FILE = "small_model.json"
 LEAF = -1  # in place of the feature that a tree's node compares
@@ -48,6 +51,17 @@ def encode_numbers(cells: Any, column: dict[str, Any]) -> Any:
     numbers = np.array([float(text.replace(".", "").replace(",", ".") if "," in text else text) for text in texts])
     standardized = np.nan_to_num((numbers - column["mean"]) / column["scale"])
     return np.column_stack([standardized, np.isnan(numbers)] if column["missing"] else [standardized])
+
+
+def encode_dates(cells: Any, column: dict[str, Any]) -> Any:
+    """Return the features of a column of dates. Unless they prove another order of day and month, training's holds."""
+    texts = to_texts(cells)
+    tally = DateTally()
+    for text in texts:
+        tally.add(text)
+    order = tally.order(DateOrder(column["date"]))
+    seconds = [np.nan if text in column["gaps"] else parse_date(text, order) for text in texts]
+    return date_features(np.array(seconds, np.float64), column["mean"], column["scale"])
 
 
 def encode_categories(cells: Any, column: dict[str, Any]) -> Any:
@@ -182,8 +196,9 @@ class Predictor(NamedTuple):
             if name.strip().casefold() not in headings:
                 raise KeyError(f"the model needs the column {name!r}")
             cells = table[name if name in table else headings[name.strip().casefold()]]
+            encoder = encode_dates if column["date"] else ENCODERS[column["kind"]]
             try:
-                parts.append(ENCODERS[column["kind"]](cells, column).reshape(len(table), -1))
+                parts.append(encoder(cells, column).reshape(len(table), -1))
             except ValueError as error:
                 raise ValueError(f"column {name!r}: {error}") from error
         return np.concatenate(parts, axis=1, dtype=np.float32)

@@ -17,7 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 from PIL import Image
 
-from hydra_node.datasets import cells, images, items, unicode
+from hydra_node.datasets import cells, dates, images, items, unicode
 from hydra_node.datasets.columns import ChatMessage, Column, check_columns, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.items import Cells, Item
@@ -288,4 +288,5 @@ def _numbers(column: Column, value: Any) -> list[float]:
         return list(value.ravel().tolist())
     if value is None:
         return [math.nan]
-    return [value]
+    # A date counts by its place in the week. New data is later than any reference, and no less typical for it.
+    return [value % dates.WEEK / dates.DAY if column.date else value]

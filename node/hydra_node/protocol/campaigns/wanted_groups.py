@@ -16,7 +16,7 @@ from typing import Annotated, Any, Literal
 import numpy as np
 from msgspec import Meta, ValidationError
 
-from hydra_node.datasets import items
+from hydra_node.datasets import dates, items
 from hydra_node.datasets.cells import accepts_new_categories
 from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.readers import values
@@ -76,6 +76,7 @@ class _Subject(Enum):
     CLASS = "class"
     CATEGORY = "category"
     NUMBER = "number"
+    DATE = "date"
 
 
 def parse_wants(options: Sequence[str], view: RowView) -> tuple[WantedGroup, ...]:
@@ -146,6 +147,8 @@ def check_wants(wants: Sequence[WantedGroup], view: RowView) -> None:
             raise HydraError(invalid, expected=f"one about {abbreviate(list(subjects), 30)}")
         if subject is _Subject.NUMBER:
             _number(condition.value)
+        elif subject is _Subject.DATE:
+            _day(condition.value)
         elif condition.comparison not in ("=", "!="):
             raise HydraError(invalid, expected="= or !=, since it is not about a number")
         elif subject is _Subject.CATEGORY:
@@ -222,12 +225,14 @@ def _subjects(view: RowView) -> dict[str, _Subject]:
     if view.class_column:
         subjects = {"class": _Subject.CLASS, view.class_column.name: _Subject.CLASS}
     cells = [column for column in view.columns if column.kind == "number" or accepts_new_categories(column)]
-    return subjects | {column.name: _Subject(column.kind) for column in cells}
+    return subjects | {column.name: _Subject.DATE if column.date else _Subject(column.kind) for column in cells}
 
 
 def _holds(condition: Condition, subject: _Subject, fact: Any) -> bool:
     if fact is None:
         return False  # even for !=, or blanking a cell would earn extra pay
+    if subject is _Subject.DATE:
+        return _COMPARISONS[condition.comparison](fact // dates.DAY, _day(condition.value))
     value = _number(condition.value) if subject is _Subject.NUMBER else condition.value
     return _COMPARISONS[condition.comparison](fact, value)
 
@@ -239,3 +244,12 @@ def _number(text: str) -> float:
     if number is None or "," in text or abs(number) > float(np.finfo(np.float32).max):
         raise HydraError(f"a condition compares a number with {text!r}", expected="a number such as 65 or 0.5")
     return number
+
+
+def _day(text: str) -> int:
+    """Return the days since 1970 of a date without a time."""
+    seconds = dates.date_readings(text).get(dates.DateOrder.EVIDENT)
+    # Python releases disagree on which other characters are digits or letters.
+    if seconds is None or seconds % dates.DAY or not text.isascii():
+        raise HydraError(f"a condition compares a date with {text!r}", expected="a day such as 2024-12-31")
+    return seconds // dates.DAY

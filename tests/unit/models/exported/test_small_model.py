@@ -1,6 +1,7 @@
 """The card's code computes what Hydra's reader and PyTorch do."""
 
 import io
+from datetime import date, datetime
 from functools import partial
 
 import msgspec
@@ -13,6 +14,7 @@ from safetensors.torch import save_file
 
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets.columns import Column
+from hydra_node.datasets.dates import DateOrder
 from hydra_node.datasets.features import to_features
 from hydra_node.datasets.readers.values import converter
 from hydra_node.errors import HydraError
@@ -25,6 +27,7 @@ from tests.support.model_cards import card_predict
 
 LABEL = Column("y", "category", "label", ("label", "é", "7"))
 NUMBER = Column("x", "number")
+DATE = Column("x", "number", mean=1.7e9, scale=1e7, date=DateOrder.EVIDENT)
 category = partial(Column, "x", "category")
 
 
@@ -67,6 +70,8 @@ def assert_predicts(folder, rows, expected):
         (Column("x", "number", mean=1, missing=True), [" 2 ", "1,5", "1.000,5", "?", "NA", "", None, np.nan, 1]),
         (category(names=("007", "7", "NA", "é")), ["007", 7, 7.0, "NA", " e\u0301 ", None, "", "?"]),
         (category(names=("FALSE", "TRUE")), [True, False, "TRUE", "false", None]),
+        (DATE, ["10-Mar-24", "2024-03-25T14:30:00+02:00", date(2024, 1, 2), datetime(1960, 5, 1, 9), "NA", None]),
+        (replace(DATE, date=DateOrder.DAY_FIRST), ["03/04/2024", "5/6/24"]),
         (category(), [None, ""]),
         (Column("x", "array", shape=(2, 1), dtype="uint8", scale=4), [[[1], [2]], [[9], [0]]]),
     ],
@@ -77,7 +82,7 @@ def test_cells_are_read_as_in_training(tmp_path, column, cells):
     assert_predicts(tmp_path, rows, export(tmp_path, columns, rows))
 
 
-@pytest.mark.parametrize(("column", "cell"), [(NUMBER, "1,200"), (NUMBER, "many")])
+@pytest.mark.parametrize(("column", "cell"), [(NUMBER, "1,200"), (NUMBER, "many"), (DATE, "03/04/2024")])
 def test_an_unclear_cell_is_refused(tmp_path, column, cell):
     export(tmp_path, [replace(column, missing=True)], [{"x": None}])
     with pytest.raises(ValueError, match="column 'x'"):

@@ -9,6 +9,7 @@ import pytest
 from PIL import ExifTags, Image
 
 from hydra_node.datasets import campaign_manifest, exporting, features, images, items, sharded
+from hydra_node.datasets.dates import to_datetime
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
@@ -141,6 +142,15 @@ def test_classes_are_declared_without_examples(tmp_path, capsys):
     assert data.columns[-1].names == ("cat", "Cats", "cow")
     assert named_values(data)["label"] == ["cow"]
     assert "did you mean 'cat'? 'Cats' is a separate class" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("written", "meant"), [("03/04/2025 23:59:59", "2025-04-03 23:59:59"), ("03/24/2025", "2025-03-24 00:00:00")]
+)
+def test_dates_keep_their_seconds_and_each_file_its_order_of_day_and_month(tmp_path, written, meant):
+    reference = {"a.csv": "day,label\n25/03/2024,cat\n01/04/2024,dog\n"}
+    day, gap = accepted(tmp_path, reference, {"b.csv": f"day,label\n{written},cat\n,dog\n"})["day"]
+    assert (str(to_datetime(day)), gap) == (meant, None)
 
 
 @pytest.mark.parametrize("blank", ["", " ", "\u3000"])

@@ -14,6 +14,7 @@ from hydra_node.roles.sponsor.campaigns.reference import note_wants
 from tests.support.ipfs.datasets import picture, write_files
 
 TABLE = {"a.csv": 'age,sex,home,label\n70,F,Peru,>50K\n65,F,"Korea, South",<=50K\n0.1,M,Peru,<=50K\n,,,>50K\n'}
+DATES = {"a.csv": "day,label\n2024-03-01 23:59:59,a\n2024-03-02,b\n,b\n"}
 PHOTOS = {name: picture(name[2:-4], (32, 32)) for name in ("a/black.png", "a/navy.png", "b/white.png")}
 
 
@@ -34,6 +35,7 @@ def read(folder, files):
         (TABLE, "home=Ecuador", [], 50),
         (TABLE, "label=>50K", [0, 3], 50),
         (TABLE, "class=<=50K,sex=M", [2], 50),
+        (DATES, "day<=2024-03-01", [0], 50),
         (PHOTOS, "class=b", [2], 50),
     ],
 )
@@ -47,6 +49,7 @@ def test_members_and_pay(tmp_path, files, option, members, extra):
 @pytest.mark.parametrize(
     ("files", "option", "reason"),
     [
+        (DATES, "day>03/04/2024", "a day such as"),
         (TABLE, "women", "a group such as"),
         (TABLE, " ", "a group such as"),
         (TABLE, "sex=", "a group such as"),

@@ -108,6 +108,12 @@ def test_a_malformed_item_has_no_content(tmp_path: Path, ledger: ReviewLedger) -
     assert texts(tmp_path, ledger).decode(b"short") is None
 
 
+def test_a_date_is_shown_as_a_date(tmp_path: Path, ledger: ReviewLedger) -> None:
+    rows = [{"sold": f"2024-03-{day}", "label": day % 2} for day in range(10, 30)]
+    (item,) = Review(deliver(ledger, write_rows(tmp_path / "rows.jsonl", rows), "."), ledger).items(1)
+    assert display.Cell("sold", "2024-03-10 00:00:00") in display.cells(item.row or {})
+
+
 async def test_moderation_is_never_skipped_silently_and_runs_once(
     tmp_path: Path, ledger: ReviewLedger, model: str
 ) -> None:

@@ -22,10 +22,10 @@ const LIKE_THOUSANDS = /^[-+]?[1-9]\d{0,2},\d{3}$/;
 /** The form controls for some of a campaign's columns, which are read and cleared together. */
 export class Fields {
   /** @type {Map<any, Field>} */
-  #byColumn;
+  _byColumn;
 
   constructor(byColumn = new Map()) {
-    this.#byColumn = byColumn;
+    this._byColumn = byColumn;
   }
 
   /** Create fields for `columns`. Numbers and open categories start with the `saved` values. */
@@ -34,13 +34,13 @@ export class Fields {
   }
 
   get elements() {
-    return [...this.#byColumn.values()].map((each) => each.element);
+    return [...this._byColumn.values()].map((each) => each.element);
   }
 
   /** Return the values by column name. Throws if one is missing or does not fit. */
   read() {
     const cells = new Map();
-    for (const [column, field] of this.#byColumn) {
+    for (const [column, field] of this._byColumn) {
       cells.set(column.name, field.read());
       checkCell(column, cells.get(column.name));
     }
@@ -48,7 +48,7 @@ export class Fields {
   }
 
   clear() {
-    for (const field of this.#byColumn.values()) field.clear();
+    for (const field of this._byColumn.values()) field.clear();
   }
 }
 
@@ -107,10 +107,34 @@ function parseNumber(typed, column) {
   return value;
 }
 
-function numberField({ name }, saved) {
+function numberField({ name, date }, saved) {
+  if (date) return dateField(name, saved);
   // The type "number" drops the keys that it does not expect, so 47,3 would become 473.
   const input = h("input", { type: "text", dir: "ltr", autocomplete: "off", value: String(saved ?? "") });
   return inputField(name, input, (text) => parseNumber(text, titleOf(name)));
+}
+
+/** @returns {Field} Seconds since 1970. Most tables have no time of day, so that may be left out. */
+function dateField(name, saved) {
+  const moment = saved === null ? "" : new Date(1000 * saved).toISOString();
+  const part = (title, type, value) => {
+    const input = h("input", { type, value });
+    return inputField(title, input, () => input.valueAsNumber / 1000);
+  };
+  const day = part(name, "date", moment.slice(0, 10));
+  const time = part(t("Time, if any"), "time", moment.slice(11, 16));
+  return {
+    element: h("div", { class: "row" }, day.element, time.element),
+    read() {
+      if (day.read() !== null) return day.read() + (time.read() ?? 0);
+      if (time.read() !== null) throw new Error(t("“{column}” is not valid.", { column: titleOf(name) }));
+      return null;
+    },
+    clear() {
+      day.clear();
+      time.clear();
+    },
+  };
 }
 
 /** Return a category as `names` spell it if only the case differs, since it would otherwise be a new one. */

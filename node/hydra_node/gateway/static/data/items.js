@@ -88,11 +88,13 @@ export function previewItem(columns, { cells, prompt = null }) {
  * Convert the value of one cell to the text, thumbnail or clip with which it is shown.
  * @returns {Preview}
  */
-export function previewCell({ name, kind }, value) {
+export function previewCell({ name, kind, date }, value) {
   if (kind === "audio") return { name, clip: value };
   if (kind === "image") return { name, image: value.thumbnail };
   if (kind === "messages") return { name, text: value.map((each) => each.content).join("\n") };
-  return { name, text: String(value) };
+  if (!date) return { name, text: String(value) };
+  const moment = new Date(1000 * value).toISOString().slice(0, 16);
+  return { name, text: moment.replace("T00:00", "").replace("T", " ") };
 }
 
 /** @returns {Preview[]} The cells of an example or a prompt, whose clips the gateway sends in base64. */

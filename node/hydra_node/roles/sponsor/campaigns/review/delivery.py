@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from hydra_node.datasets import images, items
+from hydra_node.datasets import dates, images, items
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.items import Item
@@ -78,7 +78,9 @@ class Delivery:
         except InvalidDataError:
             return None
         for column in self.columns:
-            if column.kind == "image":
+            if column.date and row[column.name] is not None:
+                row[column.name] = dates.to_datetime(row[column.name])
+            elif column.kind == "image":
                 row[column.name] = images.encode(row[column.name])
         return row
 
