@@ -1,6 +1,7 @@
 """Small audio files."""
 
-import io
+import tempfile
+from pathlib import Path
 
 import av
 import numpy as np
@@ -14,12 +15,13 @@ def tone(hertz=440, seconds=0.5, rate=16_000):
 
 def recording(samples, container="wav", codec="pcm_s16le", *, rate=16_000, channels=1, options=None):
     """Return a file that has the int16 `samples` on each of its channels."""
-    file = io.BytesIO()
     layout = f"{channels}c"
-    with av.open(file, "w", format=container, options=options) as output:
-        track = output.add_stream(codec, rate=rate, layout=layout)
-        frame = av.AudioFrame.from_ndarray(np.repeat(samples, channels)[None], format="s16", layout=layout)
-        frame.sample_rate = rate
-        frame.pts = 0
-        output.mux([*track.encode(frame), *track.encode(None)])
-    return file.getvalue()
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder, "recording")  # on disk, because FFmpeg opens an MP4 file again to move its index
+        with av.open(file, "w", format=container, options=options) as output:
+            track = output.add_stream(codec, rate=rate, layout=layout)
+            frame = av.AudioFrame.from_ndarray(np.repeat(samples, channels)[None], format="s16", layout=layout)
+            frame.sample_rate = rate
+            frame.pts = 0
+            output.mux([*track.encode(frame), *track.encode(None)])
+        return file.read_bytes()

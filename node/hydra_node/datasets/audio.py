@@ -15,11 +15,13 @@ from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from hydra_node.datasets import cut_off
+from hydra_node.datasets.cut_off import TOLERANCE_SECONDS
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.system import extras
 
 if TYPE_CHECKING:
-    from av import AudioFrame
+    from av import AudioFrame, AudioStream
     from av.container import InputContainer
 
 SAMPLE_RATE = 16_000
@@ -29,8 +31,11 @@ MAX_SAMPLES = MAX_SECONDS * SAMPLE_RATE
 FULL_SCALE = 32_768
 """The largest magnitude of an int16 audio sample. Dividing by it gives a waveform between -1 and 1."""
 SUFFIXES = (".wav", ".flac", ".mp3", ".ogg", ".oga", ".opus", ".webm", ".weba", ".m4a", ".mp4", ".aac", ".amr", ".awb",
-            ".3gp", ".3gpp", ".3ga", ".aif", ".aiff", ".caf", ".wma", ".au", ".gsm", ".spx", ".sph")  # fmt: skip
-"""The file endings that count as audio. Some cannot be decoded, but a table that names such files is still speech data.
+            ".3gp", ".3gpp", ".3ga", ".aif", ".aiff", ".caf", ".wma", ".au", ".gsm", ".spx", ".sph",
+            ".mov", ".m4v", ".3g2", ".mkv", ".mka")  # fmt: skip
+"""The file endings that count as audio, including those of videos.
+
+Some cannot be decoded, but a table that names such files is still speech data.
 """
 _SPEAKER_COLUMNS = ("speaker", "speaker_id", "client_id")
 VOICE_WARNING = (
@@ -38,26 +43,26 @@ VOICE_WARNING = (
     "publish only speakers who agree to that"
 )
 PARTS_REMEDY = "write times as 62.5 or 1:02.5, end the names of columns of milliseconds with _ms, or pass --parts none"
+_COPY_AGAIN = "copy or download the whole file again"
 
 Clip = NDArray[np.int16]
 
-FORMATS = "WAV, FLAC, MP3, Ogg, WebM, MP4 or AMR audio"
+FORMATS = "WAV, FLAC, MP3, Ogg, WebM, MP4, MOV or AMR audio"
 _RATES = range(4_000, 192_001)
 _MAX_CHANNELS = 8
 _SILENT_RANGE = 64  # 60 dB below full scale
 _LEAD_SECONDS = 0.5  # decoded before a part, since a lossy codec needs earlier frames
-_TOLERANCE_SECONDS = 0.15  # for rounded times, and the padding that encoders add
 _MICROSECONDS = 1_000_000
 _MAX_PACKETS = 50_000  # the longest clip has 12,000 of Opus's shortest packets
 _CODECS = ("pcm_u8", "pcm_s16le", "pcm_s24le", "pcm_s32le", "pcm_f32le", "pcm_f64le", "pcm_alaw", "pcm_mulaw",
-           "flac", "alac", "mp3float", "opus", "vorbis", "aac", "amrnb", "amrwb")  # fmt: skip
+           "pcm_s16be", "pcm_s24be", "flac", "alac", "mp3float", "opus", "vorbis", "aac", "amrnb", "amrwb")  # fmt: skip
 # FFmpeg goes by a file's content, not its name. Without these lists, a "clip.wav" could be a playlist that names
 # private files or URLs, whose sound would then be published, or could reach any of hundreds of rarely used decoders.
 _RESTRICTIONS = {
     "format_whitelist": "wav,flac,mp3,ogg,webm,mp4,aac,amr",
     "codec_whitelist": ",".join(_CODECS),
     "protocol_whitelist": "none",
-    "max_streams": "8",
+    "max_streams": "32",  # an iPhone writes up to seven tracks of metadata into a video
 }
 
 
@@ -78,22 +83,36 @@ def decode(data: bytes | BinaryIO, part: Excerpt | None = None) -> Clip:
             been cut out already, and is decoded whole.
 
     Raises:
-        InvalidDataError: The file is corrupt or empty, has an unsupported format, or ends before the part does, or the
-            clip would be longer than `MAX_SECONDS`.
+        InvalidDataError: The file is corrupt, cut off or empty, has an unsupported format, or ends before the part
+            does, or the clip would be longer than `MAX_SECONDS`.
         HydraError: The extra `audio` is not installed.
     """
     import av
 
     file = io.BytesIO(data) if isinstance(data, bytes) else data
+    is_cut_off = cut_off.ends_early(file)
+    is_exact = cut_off.mp3_states_length(file)
+    if is_cut_off and not part:
+        raise _cut_off_error()
+    file.seek(0)
     try:
         container = av.open(file, "r", container_options=_RESTRICTIONS)
     except (av.FFmpegError, OSError, ValueError, OverflowError) as error:
-        raise InvalidDataError("not a supported audio file", remedy=f"convert it to {FORMATS}") from error
+        unsupported = InvalidDataError("not a supported audio file", remedy=f"convert it to {FORMATS}")
+        raise _cut_off_error() if is_cut_off else unsupported from error
     try:
         with container:
-            return _decode_part(container, part) if part else _to_clip(_read_frames(container))
+            duration = (container.duration or 0) / _MICROSECONDS
+            if part and (is_cut_off or abs(duration - (part.end - part.start)) >= TOLERANCE_SECONDS or not duration):
+                return _decode_part(container, part, is_cut_off=is_cut_off)
+            clip = _to_clip(_read_frames(container))
+            # These two formats state a number of samples, and no size.
+            is_exact = container.format.name == "flac" or (container.format.name == "mp3" and is_exact)
     except (av.FFmpegError, OSError, ValueError, OverflowError) as error:
-        raise InvalidDataError(f"unreadable audio ({error})") from error
+        raise InvalidDataError(f"the audio is damaged or cut off ({error})", remedy=_COPY_AGAIN) from error
+    if is_exact and len(clip) / SAMPLE_RATE + TOLERANCE_SECONDS < duration:
+        raise _cut_off_error()
+    return clip
 
 
 @extras.explain_missing_imports()
@@ -157,19 +176,27 @@ def encode(clip: Clip) -> bytes:
     return file.getvalue()
 
 
-def _decode_part(container: "InputContainer", part: Excerpt) -> Clip:
+def _cut_off_error() -> InvalidDataError:
+    return InvalidDataError("the file is cut off before the end of its recording", remedy=_COPY_AGAIN)
+
+
+def _decode_part(container: "InputContainer", part: Excerpt, *, is_cut_off: bool) -> Clip:
     """Decode only the frames around a part, so that its cost does not depend on the length of the file."""
     seconds = part.end - part.start
-    _check_duration(round(seconds, 3))
-    if container.duration and abs(container.duration / _MICROSECONDS - seconds) < _TOLERANCE_SECONDS:
-        return _to_clip(_read_frames(container))
+    if round(seconds, 3) > MAX_SECONDS:
+        raise InvalidDataError(
+            f"the part from {part.start:g} s to {part.end:g} s is longer than {MAX_SECONDS} seconds",
+            remedy=f"divide it, or if its times are misread, {PARTS_REMEDY}",
+        )
     start = part.start + (container.start_time or 0) / _MICROSECONDS
     if part.start > _LEAD_SECONDS:
         container.seek(round((start - _LEAD_SECONDS) * _MICROSECONDS))
     # Seeking may land well before the part.
     frames = list(takewhile(lambda each: _time_of(each) < start + seconds, _read_frames(container, lead=MAX_SECONDS)))
     reached = _time_of(frames[-1]) + frames[-1].samples / frames[-1].sample_rate if frames else -math.inf
-    if seconds <= 0 or reached + _TOLERANCE_SECONDS < start + seconds:
+    if seconds <= 0 or reached + TOLERANCE_SECONDS < start + seconds:
+        if is_cut_off:
+            raise _cut_off_error()
         raise InvalidDataError(
             f"the recording has no part from {part.start:g} s to {part.end:g} s", remedy=PARTS_REMEDY
         )
@@ -184,17 +211,11 @@ def _time_of(frame: "AudioFrame") -> float:
 
 
 def _read_frames(container: "InputContainer", lead: float = 0) -> Iterator["AudioFrame"]:
-    """Yield the decoded frames of a file's only audio track, and stop as soon as it exceeds a limit.
+    """Yield the decoded frames of a file's audio track, and stop as soon as it exceeds a limit.
 
     The frames may last `lead` seconds longer than a clip, if the caller discards those.
     """
-    if len(container.streams.audio) != 1:
-        raise InvalidDataError(f"the file has {len(container.streams.audio)} audio tracks", expected="one")
-    [track] = container.streams.audio
-    codec = track.codec_context.name if track.codec_context else "unknown"
-    if codec not in _CODECS:
-        raise InvalidDataError(f"unsupported audio codec ({codec})", remedy="convert the file to FLAC")
-
+    track = _choose_track(container)
     # The header's duration is not used: browsers write none, and a small file can hold hours of silence.
     samples = 0
     for count, packet in enumerate(container.demux(track)):
@@ -209,10 +230,27 @@ def _read_frames(container: "InputContainer", lead: float = 0) -> Iterator["Audi
             yield frame
 
 
+def _choose_track(container: "InputContainer") -> "AudioStream":
+    """Return a file's one audio track. An iPhone adds the same sound in spatial form, which is passed over."""
+    codecs = [each.codec_context.name if each.codec_context else "unknown" for each in container.streams.audio]
+    if not codecs:
+        raise InvalidDataError("the file has no sound")
+    tracks = [each for each, codec in zip(container.streams.audio, codecs, strict=True) if codec in _CODECS]
+    if not tracks:
+        raise InvalidDataError(f"unsupported audio codec ({codecs[0]})", remedy="convert the file to FLAC")
+    ordinary = [each for each in tracks if each.codec_context.layout.nb_channels <= 2] or tracks
+    if len(ordinary) > 1:
+        raise InvalidDataError(
+            f"the file has {len(ordinary)} audio tracks", remedy="save the one with the speech as a file of its own"
+        )
+    return ordinary[0]
+
+
 def _to_clip(frames: Iterable["AudioFrame"], skipped: int = 0, length: int = MAX_SAMPLES) -> Clip:
     import av
 
-    resampler = av.AudioResampler(format="dbl", rate=SAMPLE_RATE)
+    # By default, each resampler starts a thread for every core, and keeps them until the garbage collector runs.
+    resampler = av.AudioResampler(format="dbl", rate=SAMPLE_RATE, threads=1)
     resampled = [part for frame in frames for part in resampler.resample(frame)]
     resampled += resampler.resample(None)  # what the filter still holds
     if sum(part.samples for part in resampled) <= skipped or not length:

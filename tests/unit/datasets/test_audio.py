@@ -1,5 +1,6 @@
 """Decoding of audio files, honest and hostile."""
 
+import gc
 import io
 import random
 import struct
@@ -7,6 +8,7 @@ import wave
 from contextlib import suppress
 
 import numpy as np
+import psutil
 import pytest
 
 from hydra_node.datasets import audio, parquet
@@ -64,6 +66,18 @@ def test_tags_in_latin_1_do_not_keep_a_recording_from_being_read():
     tags = b"LIST" + struct.pack("<I", 18) + b"INFOINAM" + struct.pack("<I", 6) + "Café\0\0".encode("latin-1")
     tagged = b"RIFF" + struct.pack("<I", len(plain) + len(tags) - 8) + plain[8:36] + tags + plain[36:]
     assert np.array_equal(audio.decode(tagged), tone())
+
+
+def test_decoding_leaves_no_threads_for_the_garbage_collector():
+    files = [file_of(name) for name in FORMATS]
+    gc.disable()
+    try:
+        before = psutil.Process().num_threads()
+        for file in files:
+            audio.decode(file)
+        assert psutil.Process().num_threads() <= before
+    finally:
+        gc.enable()
 
 
 def test_a_voice_note_in_amr_is_decoded():
