@@ -47,15 +47,9 @@ def accepts_new_categories(column: Column) -> bool:
     return column.kind == "category" and column.role != "label"
 
 
-def respell_group(column: Column, value: Any) -> Any:
-    """Correct the capitalization of a contributed group name, such as a dialect, to the spelling that `column` lists.
-
-    Any other value is returned unchanged. Keyboards and spreadsheets capitalize by themselves, which would split a
-    group in two, and cost the contributor any bonus that the sponsor offers for that group.
-    """
-    if column.role != "unused" or column.kind != "category" or value is None or value in column.indices:
-        return value
-    return column.spellings.get(value.casefold(), value)
+def respell(column: Column, value: Any) -> Any:
+    """Return a contributed category in the spelling that `column` lists, and any other value unchanged."""
+    return column.respell(value) if column.kind == "category" and value is not None else value
 
 
 def max_bytes(column: Column) -> int:

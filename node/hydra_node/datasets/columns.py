@@ -10,6 +10,7 @@ import msgspec
 
 from hydra_node.datasets.dates import DateOrder
 from hydra_node.datasets.errors import MalformedManifestError
+from hydra_node.datasets.spelling import spelling_key
 
 MAX_COLUMNS = 10_000
 MAX_ROW_BYTES = 64 * 1024 * 1024
@@ -84,14 +85,27 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         """The index of each category by its name. Searching 100,000 `names` for every row would take minutes."""
         return {name: index for index, name in enumerate(self.names)}
 
-    @cached_property
-    def spellings(self) -> dict[str, str]:
-        """A map from each category's case-folded name to the name as this column spells it: "north" to "North".
+    def respell(self, name: str) -> str:
+        """Return a category's name as this column spells it, or as it is if the column has no such category.
 
-        Names that differ only in case from another name of the column are ambiguous, and are left out.
+        In a group column, such as a dialect, the case may differ too. Keyboards and spreadsheets capitalize by
+        themselves, which would split a group in two, and cost a contributor any bonus for that group.
         """
-        counts = Counter(name.casefold() for name in self.names)
-        return {name.casefold(): name for name in self.names if counts[name.casefold()] == 1}
+        if name in self.indices:
+            return name
+        key = spelling_key(name)
+        return self._spellings.get(key) or self._group_spellings.get(key.casefold(), name)
+
+    @cached_property
+    def _spellings(self) -> dict[str, str]:
+        return {spelling_key(name): name for name in reversed(self.names)}
+
+    @cached_property
+    def _group_spellings(self) -> dict[str, str]:
+        """The names of a group column by their case-folded key, except those that differ only in case from another."""
+        spellings = self._spellings if self.role == "unused" else {}
+        counts = Counter(key.casefold() for key in spellings)
+        return {key.casefold(): name for key, name in spellings.items() if counts[key.casefold()] == 1}
 
     def describe(self) -> str:
         """Return a summary of the type, such as "category (2: cat, dog)"."""

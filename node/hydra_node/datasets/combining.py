@@ -16,6 +16,7 @@ from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.datasets.readers import Report, values
 from hydra_node.datasets.row_keys import row_key
+from hydra_node.datasets.spelling import distinct_names
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 
@@ -160,7 +161,7 @@ def _merge(versions: Sequence[Column]) -> Column:
         shape = min((each[:2] for each in shapes), key=math.prod) + max(each[2:] for each in shapes)
     return replace(
         first,
-        names=tuple(dict.fromkeys(chain.from_iterable(each.names for each in versions))),
+        names=distinct_names(chain.from_iterable(each.names for each in versions)),
         shape=shape,
         dtype=first.dtype if all(each.dtype == first.dtype for each in versions) else "float32",
         missing=any(each.missing for each in versions),
@@ -168,8 +169,7 @@ def _merge(versions: Sequence[Column]) -> Column:
 
 
 def _renumbering(own: Column, new: Column) -> dict[int, int]:
-    numbers = {name: number for number, name in enumerate(new.names)}
-    return {number: numbers[name] for number, name in enumerate(own.names)}
+    return {number: new.indices[new.respell(name)] for number, name in enumerate(own.names)}
 
 
 def _renumbered(column: Column, numbers: Mapping[int, int], value: Any) -> Any:
@@ -203,7 +203,7 @@ def _describe(part: _Part, added: int, first: Sequence[Column]) -> str:
     if added < len(part.data):
         text += f", without {len(part.data) - added:,} that another source has too"
     for own, known in zip(with_role(part.columns, "label"), with_role(first, "label"), strict=True):
-        new = sorted(set(own.names).difference(known.names))
+        new = sorted(name for name in own.names if known.respell(name) not in known.indices)
         if new:
             text += f"; further classes: {abbreviate(new)}"
     return text

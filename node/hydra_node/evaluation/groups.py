@@ -9,6 +9,7 @@ from hydra_node.datasets.audio import speaker_columns
 from hydra_node.datasets.columns import MISSING_GROUP, Column
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import values
+from hydra_node.datasets.spelling import distinct_names, spelling_key
 from hydra_node.evaluation.results import SliceKind
 from hydra_node.protocol.campaigns.wanted_groups import Condition
 
@@ -45,7 +46,9 @@ def by_column(column: Column, cells: Sequence[Any]) -> list[Group]:
 
     Raises InvalidDataError if the column has more than MAX_GROUPS different values, unless it names speakers.
     """
-    names = list(map(values.to_name, cells))
+    written = list(map(values.to_name, cells))
+    spellings = {spelling_key(name): name for name in distinct_names(written)}
+    names = [spellings[spelling_key(name)] for name in written]
     if len(set(names)) > MAX_GROUPS and not speaker_columns([column.name]):
         raise InvalidDataError(
             f"cannot group by {column.name!r}, which has {len(set(names)):,} different values",

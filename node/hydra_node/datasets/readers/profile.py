@@ -14,6 +14,7 @@ from hydra_node.datasets.dates import DateTally
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import conversations, values
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, list_length, parse, to_image, to_text
+from hydra_node.datasets.spelling import spelling_key
 
 MAX_CATEGORIES = 1000
 _FEW = 20
@@ -55,7 +56,7 @@ class ColumnProfile:
         keep_silent: Whether a silent recording counts as usable.
         counts: The number of values of each form, such as "number", "word" or "image".
         first: The location of the first value of each form.
-        names: The distinct words and numbers, in their canonical spelling.
+        names: The distinct words and numbers. Of several spellings of a word, this has the most frequent.
         placeholders: The spellings of a missing value that occur, such as "NA".
         sizes: The number of images of each `(height, width)`.
         shape: The shape of the first array.
@@ -89,6 +90,8 @@ class ColumnProfile:
     mean: float = 0.0
     squares: float = 0.0
     dates: DateTally = field(default_factory=DateTally)
+    _spellings: dict[str, str] = field(default_factory=dict)  # the word in `names` for each `spelling_key`
+    _uses: Counter[str] = field(default_factory=Counter)
 
     def add(self, value: Any, where: str) -> None:
         """Update the statistics with one cell, whose row is at the location `where`.
@@ -154,6 +157,10 @@ class ColumnProfile:
         """The number of cells that hold a single string or number, other than a spelling of a missing value."""
         return self.counts["word"] + self.counts["number"]
 
+    def usual_spelling(self, name: str) -> str:
+        """Return the spelling that `names` has for a normalized cell, or the cell itself if `names` has none."""
+        return self._spellings.get(spelling_key(name), name)
+
     def _stray_words(self) -> float:
         """Return how many words the column may have before its numbers look like names of categories."""
         if self.counts["fraction"]:
@@ -179,7 +186,7 @@ class ColumnProfile:
                 self._count("placeholder", where)
             return
         if len(self.names) <= self.max_names:
-            self.names.add(name)
+            self._add_name(name, is_number=number is not None)
         if number is not None:
             self._add_number(number, name, where)
             return
@@ -188,6 +195,18 @@ class ColumnProfile:
         self.dates.add(name)
         if " " in name or not name.isascii():
             self._count("phrase", where)
+
+    def _add_name(self, name: str, *, is_number: bool) -> None:
+        if not is_number:
+            key = spelling_key(name)
+            usual = self._spellings.setdefault(key, name)
+            if name in self._uses or len(self._uses) <= 2 * self.max_names:  # a word has endless spellings
+                self._uses[name] += 1
+            if name != usual and self._uses[name] <= self._uses[usual]:
+                return
+            self.names.discard(usual)
+            self._spellings[key] = name
+        self.names.add(name)
 
     def _add_number(self, number: float, text: str, where: str) -> None:
         if "," in text:

@@ -25,6 +25,7 @@ from hydra_node.datasets.readers import (
     bookkeeping,
     column_checks,
     column_roles,
+    descriptions,
     geotags,
     labels,
     personal_data,
@@ -32,8 +33,9 @@ from hydra_node.datasets.readers import (
 )
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
 from hydra_node.datasets.readers.personal_data import PersonalDataScan
-from hydra_node.datasets.readers.profile import MAX_CATEGORIES, ColumnProfile, Fault, Form
+from hydra_node.datasets.readers.profile import MAX_CATEGORIES, ColumnProfile, Fault
 from hydra_node.datasets.readers.sources import Source, open_source
+from hydra_node.datasets.spelling import distinct_names, find_name, spelling_key
 from hydra_node.system import filesystem
 
 MAX_IMAGE_SIDE = 128
@@ -43,11 +45,6 @@ _SHOWN = 30
 _SAMPLE_ROWS = 2000
 _FEW_NUMBERS = 20  # a column with more different numbers holds measurements, not codes
 _MAX_UNUSABLE_SHARE = 0.1
-_NO_LABEL_CODE = re.compile(r"-\d+|9{2,}")
-_NOTES: dict[Form, str] = {
-    "pages": "have several pages or frames, of which only the first is used",
-    "message fields": "have message fields that chat templates do not know, which are left out",
-}
 
 
 @contextmanager
@@ -196,7 +193,8 @@ class Table:
             raise InvalidDataError(f"{self.name} has {summary}", remedy=remedy)
         classes = self.profiles[label].names if label else set()
         self._leave_out(faults)
-        lost = sorted(classes - self.profiles[label].names) if label else []
+        left = set(map(spelling_key, self.profiles[label].names)) if label else set()
+        lost = sorted(each for each in classes if spelling_key(each) not in left)
         if lost:
             summary += f"; no row is left of the class {abbreviate(lost)}"
         if (lost or len(faults) > max(1, _MAX_UNUSABLE_SHARE * total)) and not self.options.skip_unusable:
@@ -273,8 +271,15 @@ class Table:
         columns = {name: self._column(name, kind, role) for name, (kind, role) in assigned.items()}
         plain = [column for column in columns.values() if column.kind == "number" and not column.missing]
         hidden = {column.name for column in plain[_SHOWN:]}
+        describe = partial(
+            descriptions.describe_column,
+            rows=self.count,
+            missing_spellings=self.missing_spellings,
+            keep_speakers=self.options.keep_speakers,
+        )
         for name, column in columns.items():
-            self.report(f"  and {len(hidden):,} more number columns" if name in hidden else self._describe(column))
+            more = f"  and {len(hidden):,} more number columns"
+            self.report(more if name in hidden else describe(column, self.profiles[name]))
         return columns
 
     def _check_leaks(self, roles: column_roles.Roles) -> None:
@@ -430,7 +435,7 @@ class Table:
         further = [each for each in own.names if not (column.missing and each in values.MISSING)]
         if column.kind == "category":
             known = values.index_spellings(column.names)
-            further = [each for each in further if each not in known]
+            further = [each for each in further if find_name(known, each) is None]
         return replace(column, names=tuple(dict.fromkeys([*column.names, *further])), missing=own.missing)
 
     def _observe(self, row: int, where: str, name: str, value: Any) -> None:
@@ -458,6 +463,8 @@ class Table:
         cell = record.get(name)
         if self._publishes and (column.kind == "image" or column.role == "unused"):
             return self._without_position(cell)
+        if cell is not None and column.kind == "category" and column.shape and column.role != "label":
+            return self.profiles[name].usual_spelling(values.to_name(cell))  # a campaign takes new names as they come
         if cell is None and name in record and column.kind == "text" and column.role != "unused":
             return ""  # exporters write an empty text as null
         return cell
@@ -493,7 +500,7 @@ class Table:
                 record = written | {n: values.without_list(written[n]) for n in written if n.lower() in listed}
             except ValueError as error:
                 raise InvalidDataError(f"{where}: {error}") from error
-            if reasons := [(name, value) for name, value in skipped if values.to_name(record.get(name)) == value]:
+            if reasons := [(name, value) for name, value in skipped if _is_spelling(record.get(name), value)]:
                 self._skipped.update(reasons)
             else:
                 yield where, record
@@ -582,7 +589,7 @@ class Table:
                 each for each in declared if each in profile.names or not any(personal_data.search(each, name))
             )
         if declared:
-            return tuple(dict.fromkeys(values.parse(each)[0] for each in declared))
+            return distinct_names(map(values.to_name, declared))
         if profile.kind == "number" and "point" in profile.first and "fraction" in profile.first:
             reason = "classes must be names or whole numbers"
             raise _invalid(
@@ -595,37 +602,6 @@ class Table:
         if role == "label":
             names -= values.NULLS
         return tuple(sorted(names, key=_natural_order))
-
-    def _describe(self, column: Column) -> str:
-        profile = self.profiles[column.name]
-        counts = profile.counts
-        if column.role == "unused" and self.options.keep_speakers and audio.speaker_columns([column.name]):
-            return f"  {column.name!r}: tells whose clips to hold out; it is part of the dataset, if that is published"
-        if column.role == "unused" and column.kind in ("category", "number"):
-            return f"  {column.name!r}: group, {column.describe()}; published, but not used for training (see --drop)"
-        if column.role == "unused":
-            return f"  {column.name!r}: not used for training, but published with the dataset (see --drop)"
-        facts = [column.role, column.describe()]
-        if column.date:
-            sums = profile.dates.sums[column.date]
-            first, last = (dates.to_datetime(each).date() for each in (sums.first, sums.last))
-            facts += [f"from {first} to {last}"] if sums.count else []
-        elif column.kind in ("number", "array"):
-            facts.append(f"from {profile.low:g} to {profile.high:g}")
-        gaps = self.count - profile.scalars
-        if column.missing and gaps:
-            spellings = ", ".join(map(repr, sorted(profile.placeholders & self.missing_spellings))) or "absent"
-            facts.append(f"{gaps:,} missing ({spellings})")
-        facts += _doubts_about_names(column, profile)
-        if column.kind == "text" and column.role != "tools":
-            empty = self.count - profile.scalars - counts["placeholder"]
-            facts.append(f"up to {profile.longest:,} bytes" + (f", {empty:,} empty" if empty else ""))
-        if column.kind == "audio":
-            facts.append(f"up to {profile.longest_clip / audio.SAMPLE_RATE:.1f} s, converted to one channel at 16 kHz")
-        if column.kind == "image":
-            facts.append(f"{len(profile.sizes):,} size(s), resized to {list(column.shape)} for built-in models")
-        facts += [f"{counts[form]:,} row(s) {note}" for form, note in _NOTES.items() if counts[form]]
-        return f"  {column.name!r}: {', '.join(facts)}"
 
 
 def _unused_kind(profile: ColumnProfile) -> Kind:
@@ -645,23 +621,8 @@ def _refuse_personal_names(columns: Collection[str]) -> None:
             )
 
 
-def _doubts_about_names(column: Column, profile: ColumnProfile) -> Iterator[str]:
-    if column.kind == "category" and profile.counts["number"] >= profile.counts["word"] > 0:
-        yield f"mixes numbers and words ({profile.first['word']})"
-    if column.kind == "category" and column.role == "label" and labels.find_separator(set(column.names)):
-        yield "each value is one class, not a list"
-    spellings = Counter(name.casefold() for name in column.names)
-    variants = [name for name in column.names if spellings[name.casefold()] > 1]
-    if variants:
-        yield f"WARNING: names that differ only in case are separate categories: {abbreviate(variants)}"
-        yield "to merge them, spell them alike in the data"
-    placeholders = sorted(values.MISSING.intersection(column.names))
-    if placeholders and column.role == "label":
-        yield f"WARNING: read as classes, not as missing labels: {abbreviate(placeholders)}"
-    codes = [name for name in column.names if _NO_LABEL_CODE.fullmatch(name)]
-    if len(codes) == 1 and len(column.names) > 2 and column.role == "label":
-        skip = spell_option("--skip-rows", f"{column.name}={codes[0]}")
-        yield f"WARNING: {codes[0]} is read as a class; if it stands for a missing label, pass {skip}"
+def _is_spelling(cell: Any, name: str) -> bool:
+    return spelling_key(values.to_name(cell)) == spelling_key(name)
 
 
 def _natural_order(name: str) -> tuple[list[Any], str]:

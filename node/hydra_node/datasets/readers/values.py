@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 from hydra_node.datasets import audio, dates, items, unicode
 from hydra_node.datasets.columns import Column, abbreviate
 from hydra_node.datasets.readers.conversations import to_messages, to_tools
+from hydra_node.datasets.spelling import find_name, spelling_key, without_stray_marks
 
 SINGLE_KINDS = ("category", "number", "text")
 """The kinds of columns whose cells hold one name or number."""
@@ -33,8 +34,8 @@ MISSING = NULLS | {"", "NA", "N/A", "n/a", "NaT", "None", "?"}
 MAX_NAME = 200
 _FORMULA_SIGNS = ("=", "+", "-", "@")
 _NUMBER = re.compile(r"[-+]?((\d++\.?\d*|\.\d+|(\d+|\d{1,3}(\.\d{3})+),\d+)(e[-+]?\d+)?|inf|infinity)", re.A | re.I)
-_SIGNS = str.maketrans("\u2212\uff0d\u066b\uff0e", "--..", "\u061c\u066c\u200e\u200f")
-"""Other scripts' minus signs and decimal points. Marks of direction and the Arabic thousands separator are dropped."""
+_SIGNS = str.maketrans("\u2212\uff0d\u066b\uff0e", "--..", "\u066c")
+"""Other scripts' minus signs and decimal points. The Arabic thousands separator is dropped."""
 _MAX_FLOAT32 = float(np.finfo(np.float32).max)
 _ITEM = re.compile(r"""'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+"|-?\d++(?:\.\d*+)?+|true|false|True|False""")
 _WRITTEN_LIST = re.compile(rf"\s*+\[\s*+(?:(?:{_ITEM.pattern})[,\s]*+)*+\]\s*+")
@@ -82,7 +83,7 @@ def parse(text: str) -> tuple[str, float | None]:
 
     A number may have the digits of any script. Its normalized text has ASCII digits, so "১৮" and "18" are one name.
     """
-    name = unicode.normalize("NFC", text.strip(), portable=False)
+    name = unicode.normalize("NFC", without_stray_marks(text), portable=False)
     plain = name if name.isascii() else "".join(str(unicodedata.decimal(c, c)) for c in name.translate(_SIGNS))
     if not _NUMBER.fullmatch(plain):
         return name, None
@@ -179,9 +180,10 @@ def defuse_formula(text: str) -> str:
 
 
 def index_spellings(names: Sequence[str]) -> dict[str, int]:
-    """Return the index of each category by its name, and for booleans by each usual spelling: true, True and TRUE."""
+    """Return the index of each category for `find_name`. Booleans have each usual spelling: true, True and TRUE."""
     indices = {name: index for index, name in enumerate(names)}
     for index, name in enumerate(names):
+        indices.setdefault(spelling_key(name), index)
         if name.lower() in ("true", "false"):
             for spelling in (name.lower(), name.title(), name.upper()):
                 indices.setdefault(spelling, index)
@@ -190,9 +192,10 @@ def index_spellings(names: Sequence[str]) -> dict[str, int]:
 
 def _to_category(names: Sequence[str], indices: dict[str, int], value: Any) -> int | None:
     name, _ = parse(to_text(value))
-    if name not in indices and name not in MISSING:
+    index = find_name(indices, name)
+    if index is None and name not in MISSING:
         raise ValueError(f"{name[:60]!r} is not one of {abbreviate(names)}")
-    return indices.get(name)
+    return index
 
 
 def _to_array(column: Column, value: Any) -> NDArray[Any]:

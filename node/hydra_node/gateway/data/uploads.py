@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from hydra_node.datasets import items
-from hydra_node.datasets.cells import respell_group
+from hydra_node.datasets.cells import respell
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import personal_data
 from hydra_node.errors import HydraError
@@ -110,7 +110,7 @@ def parse(policy: CampaignPolicy, body: bytearray) -> list[UploadedRow]:
         start = end + HEADER.size
         end = start + length
         values = items.decode(columns, bytes(body[start:end]))
-        rows.append(UploadedRow(prompt, {each.name: respell_group(each, values[each.name]) for each in columns}))
+        rows.append(UploadedRow(prompt, {each.name: respell(each, values[each.name]) for each in columns}))
     # A wrong length, trailing bytes and rows beyond the limit all leave `end` somewhere other than at the body's end.
     if not rows or end != len(body):
         raise RelayRefusedError("the upload is damaged, or has too many items", remedy="reload the page")

@@ -19,6 +19,7 @@ from PIL import Image, ImageOps
 from safetensors.numpy import load_file
 
 from hydra_node.datasets.dates import DateOrder, DateTally, date_features, parse_date
+from hydra_node.datasets.spelling import find_name, without_stray_marks
 
 DESCRIPTION_FILE = "small_model.json"
 LEAF = -1  # in place of the feature that a tree's node compares
@@ -36,7 +37,8 @@ def read_table(path: Any) -> Any:
 
 def to_texts(cells: Any) -> list[str]:
     """Return the cells of a pandas column as stripped, Unicode-normalized strings. A missing cell becomes ""."""
-    return [unicodedata.normalize("NFC", str(cell).strip()) for cell in cells.astype(object).where(cells.notna(), "")]
+    filled = cells.astype(object).where(cells.notna(), "")
+    return [unicodedata.normalize("NFC", without_stray_marks(str(cell))) for cell in filled]
 
 
 def encode_numbers(cells: Any, column: dict[str, Any]) -> Any:
@@ -67,11 +69,12 @@ def encode_dates(cells: Any, column: dict[str, Any]) -> Any:
 def encode_categories(cells: Any, column: dict[str, Any]) -> Any:
     """One-hot encode a column of categories as (rows, categories). A missing or unknown name gives only zeros."""
     texts = to_texts(cells)
-    unknown = [text for text in texts if text not in column["indices"] and text not in column["gaps"]]
+    indices = [find_name(column["indices"], text) for text in texts]
+    unknown = [text for text, index in zip(texts, indices, strict=True) if index is None and text not in column["gaps"]]
     if unknown:
         examples = sorted(set(unknown))[:5]
         warnings.warn(f"{column['name']!r}: {len(unknown)} unknown value(s) read as missing: {examples}", stacklevel=1)
-    return np.equal.outer([column["indices"].get(text, -1) for text in texts], np.arange(len(column["names"])))
+    return np.equal.outer(np.array(indices, np.float64), np.arange(len(column["names"])))
 
 
 def encode_arrays(cells: Any, column: dict[str, Any]) -> Any:

@@ -14,6 +14,7 @@ from hydra_node.datasets.errors import InvalidDataError, TooLongError, no_effect
 from hydra_node.datasets.readers import ReadOptions, column_roles
 from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, NULLS, to_name
+from hydra_node.datasets.spelling import distinct_names
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.wanted_groups import wanted_classes, wanted_conditions, wanted_names
 
@@ -183,7 +184,7 @@ def _limit(table: Table, column: Column, column_count: int) -> int:
 
 def _with_classes(table: Table, label: Column, declared: Sequence[str]) -> Column:
     """Append the classes that a label lacks. Each is reported, because it may be a typing error."""
-    new = [name for name in dict.fromkeys(map(to_name, declared)) if name not in label.names]
+    new = [name for name in distinct_names(map(to_name, declared)) if label.respell(name) not in label.indices]
     if len(label.names) + len(new) < 2:
         raise InvalidDataError(
             f"{table.name} has only one class",
@@ -206,8 +207,7 @@ def _with_wanted_groups(column: Column, wants: Sequence[str]) -> Column:
     """Append the wanted names that a group column lacks, so that contributors are offered their exact spelling."""
     if column.role != "unused" or column.kind != "category":
         return column
-    names = dict.fromkeys([*column.names, *wanted_names(wants, {column.name})])
-    return replace(column, names=tuple(names))
+    return replace(column, names=distinct_names([*column.names, *wanted_names(wants, {column.name})]))
 
 
 def _note_left_out(table: Table, reasons: Sequence[str], fault: str) -> None:
@@ -226,7 +226,7 @@ def _note_categories(table: Table, name: str, column: Column) -> set[str]:
     if spelled_out:
         table.report(f"column {name!r}: read as missing: {abbreviate(spelled_out)}")
     unknown = sorted((profile.names | profile.placeholders).difference(column.names, gaps))
-    spellings = {each: cells.respell_group(column, each) for each in unknown}
+    spellings = {each: column.respell(each) for each in unknown}
     respelled = [f"{written} as {known}" for written, known in spellings.items() if written != known]
     if respelled:
         table.report(f"column {name!r}: read {abbreviate(respelled)}")
@@ -243,7 +243,7 @@ def _to_item(columns: Sequence[Column], row: Row) -> items.Item:
 def _item_value(column: Column, value: Any) -> Any:
     """Convert a value of a `Row` to one of `items.Cells`."""
     if value is None or cells.accepts_new_categories(column):
-        return cells.respell_group(column, value)
+        return cells.respell(column, value)
     if isinstance(value, bytes):
         resize = images.shrink if column.kind == "image" else images.to_pixels  # an array has only one shape
         return resize(images.decode(value), column.shape)

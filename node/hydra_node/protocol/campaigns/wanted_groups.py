@@ -15,6 +15,7 @@ from typing import Annotated, Any, Literal
 
 import numpy as np
 from msgspec import Meta, ValidationError
+from msgspec.structs import replace
 
 from hydra_node.datasets import dates, items
 from hydra_node.datasets.cells import accepts_new_categories
@@ -94,7 +95,7 @@ def parse_wants(options: Sequence[str], view: RowView) -> tuple[WantedGroup, ...
     """
     if len(options) > MAX_WANTS:
         raise HydraError(f"{len(options)} groups are wanted", expected=f"at most {MAX_WANTS}")
-    wants = tuple(_parse(option) for option in options)
+    wants = tuple(_respelled(_parse(option), view) for option in options)
     check_wants(wants, view)
     return wants
 
@@ -217,6 +218,16 @@ def _parse(option: str) -> WantedGroup:
         return WantedGroup.from_dict(fields)
     except ValidationError as error:
         raise HydraError(f"{invalid}: {error}", expected=example) from error
+
+
+def _respelled(want: WantedGroup, view: RowView) -> WantedGroup:
+    """Return a group whose conditions spell each name as the campaign does, since validators compare names exactly."""
+    columns = {"class": view.class_column} | {column.name: column for column in view.columns}
+    conditions = []
+    for condition in want.conditions:
+        column = columns.get(condition.subject)
+        conditions.append(replace(condition, value=column.respell(condition.value)) if column else condition)
+    return replace(want, conditions=tuple(conditions))
 
 
 def _subjects(view: RowView) -> dict[str, _Subject]:

@@ -72,6 +72,7 @@ def assert_predicts(folder, rows, expected):
         (category(names=("FALSE", "TRUE")), [True, False, "TRUE", "false", None]),
         (DATE, ["10-Mar-24", "2024-03-25T14:30:00+02:00", date(2024, 1, 2), datetime(1960, 5, 1, 9), "NA", None]),
         (replace(DATE, date=DateOrder.DAY_FIRST), ["03/04/2024", "5/6/24"]),
+        (category(names=("18", "n\u2019y", "x y")), ["১৮", "n'y", "\u200fn\u02bcy", "x\u00a0 y", "\u200b"]),
         (category(), [None, ""]),
         (Column("x", "array", shape=(2, 1), dtype="uint8", scale=4), [[[1], [2]], [[9], [0]]]),
     ],
