@@ -195,12 +195,12 @@ def unfused() -> Iterator[None]:
 @contextlib.contextmanager
 def _without_value_checks() -> Iterator[None]:
     """Switch off the shortcuts and checks for which libraries look at values."""
-    was_compiling = torch.compiler._is_compiling_flag
+    is_compiling = torch.compiler.is_compiling
     was_validating = Distribution._validate_args
-    torch.compiler._is_compiling_flag = True
+    torch.compiler.is_compiling = lambda: True  # the flag behind this public function differs between releases
     Distribution.set_default_validate_args(False)
     try:
         yield
     finally:
-        torch.compiler._is_compiling_flag = was_compiling
+        torch.compiler.is_compiling = is_compiling
         Distribution.set_default_validate_args(was_validating)
