@@ -58,7 +58,7 @@ WINE := build/windows/.installed
 ARM := build/arm/.installed
 OTHERS := .venv-others/.installed
 
-.PHONY: help demo test install lint verify parts test-attacks test-phones rehearsal chaos generate docs bench \
+.PHONY: help demo test install lint verify parts test-installed test-attacks test-phones rehearsal chaos generate docs bench \
 	test-windows test-arm release clean data _unit _integration $(LINT:%=_%) _contracts _smoke _forge
 
 help:
@@ -102,6 +102,9 @@ verify: ## the gate and every slow test, with a fresh seed (PARTS=names runs few
 
 parts: ## list the parts of make verify
 	@echo $(VERIFY_PARTS)
+
+test-installed: $(DEV) ## install the last commit as the README says, with the newest libraries, and use it
+	$(PYTEST) --junitxml=build/junit/$@.xml $(DURATIONS) tests/toolchain/test_installed.py
 
 test-attacks: $(NODE) ## play the known attacks on the protocol and print who gains and who loses
 	$(PYTEST) $(PARALLEL) tests/attacks tests/unit/validator/test_limits.py

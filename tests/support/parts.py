@@ -47,6 +47,7 @@ SUITES = (
     Suite("faults", ("tests/faults",)),
     Suite("scoring", ("tests/unit/validator/scoring",)),
     Suite("units", ("tests/unit",)),
+    Suite("installed", ("tests/toolchain/test_installed.py",)),
     Suite("tools", ("tests/toolchain", "benchmarks/tests")),
     Suite("schedules", ("tests/sweeps",)),
 )

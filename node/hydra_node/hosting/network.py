@@ -223,6 +223,8 @@ class HostedNetwork:
                 self._invite(DEFAULT_USES, DEFAULT_PLACES)
             session.report(Busy("waiting for the organizer's page"))
             supervisor.poll(lambda: self._organizer_link() or self._state().organizer_failure, START_SECONDS)
+            if wanted.proxy_url != earlier.proxy_url:
+                reach.await_proxy(folder, session.note)
         return self.status()
 
     def stop(self) -> bool:

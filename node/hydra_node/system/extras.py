@@ -111,4 +111,6 @@ def how_to_install(*extras: str) -> str:
         source += f"@{revision}"
     # These installers replace the whole environment, so the command must repeat the extras that it already has.
     names = sorted({*extras, *filter(installed, Extra)})
-    return f'run: {installers[0]} "hydra-node[{",".join(names)}] @ {source}"'
+    # Left to itself, uv would take the newest Python, for which some libraries have no build.
+    python = f" --python {sys.version_info.major}.{sys.version_info.minor}" * installers[0].startswith("uv")
+    return f'run: {installers[0]}{python} "hydra-node[{",".join(names)}] @ {source}"'

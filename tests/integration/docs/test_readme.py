@@ -33,7 +33,7 @@ NOT_RUN = {
     # These are parts of `make verify`.
     "make demo",
     "make test",
-    # These download everything again. tests/toolchain/test_base_install.py installs the base.
+    # These download everything again. tests/toolchain/test_installed.py runs them.
     *INSTALLATIONS,
 }
 ACTIVATE = ". .venv/bin/activate"
