@@ -122,10 +122,13 @@ def _match(source: str, present: Sequence[Column], wanted: Sequence[Column], rep
                 remedy="name the source with the fewest columns first",
             )
         if _form(found) != _form(column):
+            remedy = "convert it, or leave this source out"
+            if _form(replace(found, scale=column.scale)) == _form(column):
+                remedy = f"if both have the same range, use a copy made by `dataset create --scale {column.scale:g}`"
             raise InvalidDataError(
                 f"column {found.name!r} of {source} holds {_form(found)}",
                 expected=f"{_form(column)}, as in the other data",
-                remedy="convert it, or leave this source out",
+                remedy=remedy,
             )
         if found.name != column.name:
             report(f"{source}: using column {found.name!r} as {column.name!r}")

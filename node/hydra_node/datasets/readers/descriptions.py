@@ -39,12 +39,7 @@ def describe_column(
     if column.role == "unused":
         return f"  {column.name!r}: not used for training, but published with the dataset (see --drop)"
     facts = [column.role, column.describe()]
-    if column.date:
-        sums = profile.dates.sums[column.date]
-        first, last = (dates.to_datetime(each).date() for each in (sums.first, sums.last))
-        facts += [f"from {first} to {last}"] if sums.count else []
-    elif column.kind in ("number", "array"):
-        facts.append(f"from {profile.low:g} to {profile.high:g}")
+    facts += _range(column, profile)
     gaps = rows - profile.scalars
     if column.missing and gaps:
         spellings = ", ".join(map(repr, sorted(profile.placeholders & missing_spellings))) or "absent"
@@ -59,6 +54,17 @@ def describe_column(
         facts.append(f"{len(profile.sizes):,} size(s), resized to {list(column.shape)} for built-in models")
     facts += [f"{counts[form]:,} row(s) {note}" for form, note in _NOTES.items() if counts[form]]
     return f"  {column.name!r}: {', '.join(facts)}"
+
+
+def _range(column: Column, profile: ColumnProfile) -> Iterator[str]:
+    if column.date:
+        sums = profile.dates.sums[column.date]
+        if sums.count:
+            yield f"from {dates.to_datetime(sums.first).date()} to {dates.to_datetime(sums.last).date()}"
+    elif column.kind in ("number", "array"):
+        yield f"from {profile.low:g} to {profile.high:g}"
+    if column.kind == "array" and column.scale != 1:
+        yield f"divided by {column.scale:g} for built-in models"
 
 
 def _doubts_about_names(column: Column, profile: ColumnProfile) -> Iterator[str]:

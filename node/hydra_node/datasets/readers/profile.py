@@ -13,6 +13,7 @@ from hydra_node.datasets.columns import Kind
 from hydra_node.datasets.dates import DateTally
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import conversations, values
+from hydra_node.datasets.readers.pixel_scale import PixelRange
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, list_length, parse, to_image, to_text
 from hydra_node.datasets.spelling import spelling_key
 
@@ -70,6 +71,7 @@ class ColumnProfile:
         mean: The mean of the numbers.
         squares: The sum of the numbers' squared deviations from `mean`.
         dates: The values that are dates.
+        pixels: The brightness of the arrays.
     """
 
     max_names: int = MAX_CATEGORIES
@@ -90,6 +92,7 @@ class ColumnProfile:
     mean: float = 0.0
     squares: float = 0.0
     dates: DateTally = field(default_factory=DateTally)
+    pixels: PixelRange = field(default_factory=PixelRange)
     _spellings: dict[str, str] = field(default_factory=dict)  # the word in `names` for each `spelling_key`
     _uses: Counter[str] = field(default_factory=Counter)
 
@@ -267,6 +270,7 @@ class ColumnProfile:
             return
         self._count("array", where)
         self.shape = self.shape or array.shape
+        self.pixels.add(array)
         self.low, self.high = min(self.low, float(array.min())), max(self.high, float(array.max()))
         if array.dtype.kind == "f":
             self._count("fraction", where)

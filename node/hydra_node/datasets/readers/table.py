@@ -29,6 +29,7 @@ from hydra_node.datasets.readers import (
     geotags,
     labels,
     personal_data,
+    pixel_scale,
     values,
 )
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
@@ -430,6 +431,7 @@ class Table:
             return replace(column, missing=self.profiles[name].scalars < self.count)
         own = self._column(name, column.kind, column.role)
         if column.kind == "array":
+            self._check_range(name, own, column)
             return replace(column, dtype=own.dtype, scale=self.options.scale or column.scale)
         # Where the other data has gaps, it has read "?" and the like as one.
         further = [each for each in own.names if not (column.missing and each in values.MISSING)]
@@ -437,6 +439,14 @@ class Table:
             known = values.index_spellings(column.names)
             further = [each for each in further if find_name(known, each) is None]
         return replace(column, names=tuple(dict.fromkeys([*column.names, *further])), missing=own.missing)
+
+    def _check_range(self, name: str, own: Column, other: Column) -> None:
+        profile = self.profiles[name]
+        if self.options.scale is None and pixel_scale.has_other_range(own, other):
+            reason = (
+                f"its values are {profile.low:g} to {profile.high:g}, but the training data's reach {other.scale:g}"
+            )
+            raise _invalid(self.name, name, reason, "convert the pixels to the range of the training data")
 
     def _observe(self, row: int, where: str, name: str, value: Any) -> None:
         try:
@@ -551,7 +561,7 @@ class Table:
             return self._number_column(name, role)
         if kind == "array":
             dtype = "uint8" if 0 <= profile.low <= profile.high <= 255 and not profile.counts["fraction"] else "float32"
-            return column(shape=profile.shape, dtype=dtype, scale=1.0 if scale is None else scale)
+            return column(shape=profile.shape, dtype=dtype, scale=scale or profile.pixels.scale)
         if kind == "image" and profile.sizes:
             size = profile.sizes.most_common(1)[0][0]
             shape = tuple(max(1, side * MAX_IMAGE_SIDE // max(*size, MAX_IMAGE_SIDE)) for side in size)
