@@ -280,7 +280,9 @@ class Client:
         """
         from hydra_node.roles.sponsor.jobs.local import train_locally
 
-        return train_locally(self.session, request, Path(out))
+        exported = train_locally(self.session, request, Path(out))
+        self._evaluate_as_requested(Path(out), request)
+        return exported
 
     def create_job(self, request: JobRequest, *, wait: bool = False, out: str | Path | None = None) -> Job:
         """Open a paid training job: plan it, publish its model and data, and put its reward in escrow.
@@ -300,7 +302,13 @@ class Client:
 
         path = None if out is None else Path(out)
         number = create_job(self.session, request, wait=wait or path is not None, out=path)
+        if wait or path is not None:
+            self._evaluate_as_requested(number, request)
         return Job(self.session, number)
+
+    def _evaluate_as_requested(self, model: int | Path, request: JobRequest) -> None:
+        if request.test is not None:
+            self.evaluate(model, test=request.test, group_by=request.group_by, columns=request.test_columns)
 
     def job(self, number: int) -> Job:
         """Return a handle for the training job with this number, whoever created it. Raises NoSuchJobError."""

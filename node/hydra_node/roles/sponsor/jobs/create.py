@@ -43,7 +43,7 @@ from hydra_node.system.filesystem import write_private
 from hydra_node.system.options import require_type
 from hydra_node.system.terminal import pluralize
 
-_NO_PART_OF_THE_JOB = {"early_stopping": True, "details": False}
+_NO_PART_OF_THE_JOB = {"test": None, "group_by": (), "early_stopping": True, "details": False}
 """The fields of a request that must not escrow a second reward when they change, with their defaults."""
 
 
@@ -148,7 +148,7 @@ def _plan(
             make_plan = partial(make_plan, default_links="lan")
 
     async def work(report: Listener) -> JobPlan:
-        async with open_store(session, inputs.sources.values(), store) as ipfs:
+        async with open_store(session, inputs.all_sources(), store) as ipfs:
             return await asyncio.to_thread(make_plan, request, inputs, ipfs, report)
 
     planned = session.run(work)

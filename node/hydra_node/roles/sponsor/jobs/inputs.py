@@ -19,6 +19,7 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
+from hydra_node.evaluation.holdout import Holdout
 from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -31,6 +32,7 @@ from hydra_node.roles.participant.datasets import current_dataset, reachable_cha
 from hydra_node.roles.participant.withdrawals import CurrentDataset
 from hydra_node.roles.sponsor.campaigns import data_sources
 from hydra_node.roles.sponsor.jobs.export import check_destination
+from hydra_node.roles.sponsor.jobs.holdout_check import require_outside_data
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
@@ -50,11 +52,17 @@ class JobInputs(NamedTuple):
         sources: The path or CID behind each name in the data. Empty if the model is a module, whose data are arrays.
         trainers: The distinct addresses of the named trainers, sorted.
         datasets: What is known about those of the `sources` that are datasets, by name.
+        holdout: The test set, if the request has one.
     """
 
     sources: dict[str, str]
     trainers: list[str]
     datasets: Mapping[str, CurrentDataset] = MappingProxyType({})
+    holdout: Holdout | None = None
+
+    def all_sources(self) -> list[str]:
+        """Return the path or CID of everything that planning reads: the data, and any test set."""
+        return [*self.sources.values(), *([self.holdout.source] if self.holdout else [])]
 
     def identities(self) -> list[str]:
         """Return a string that identifies each source of the job's data, for recognizing a repeated request.
@@ -69,7 +77,8 @@ def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
     """Look up the data and the trainers that a request names. Only `campaign:N` needs a chain.
 
     Raises:
-        InvalidOptionError: The request names too few or too many trainers, or has reading options but no file.
+        InvalidOptionError: The request names too few or too many trainers, has reading options but no file, or has its
+            test set among its data.
     """
     require_type("request", request, JobRequest)
     extras.require(extras.Extra.SPONSOR)
@@ -84,7 +93,11 @@ def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
     cids = {name: importing.dataset_cid(source) for name, source in sources.items()}
     datasets = {name: current_dataset(session, cid) for name, cid in cids.items() if cid}
     sources |= {name: dataset.cid for name, dataset in datasets.items()}
-    return JobInputs(sources, trainers, datasets)
+    holdout = None
+    if request.test is not None:
+        holdout = Holdout(data_sources.resolve(session, request.test), tuple(request.group_by), request.test_columns)
+        require_outside_data(holdout.source, sources.values())
+    return JobInputs(sources, trainers, datasets, holdout)
 
 
 def confirm_data(session: Session, inputs: JobInputs) -> None:
@@ -152,7 +165,9 @@ def check_out(request: JobRequest, out: Path, remedy: str = "choose another --ou
         raise InvalidOptionError(f"{out} exists", remedy=remedy)
     check_destination(out)
     # Inputs enter the request's key by their contents. If the export changed them, a repeated run would pay again.
-    paths = [str(each) for each in data_sources.as_list(request.data) if isinstance(each, str | PathLike)]
+    # The test set is no part of the key, but it is read after the export.
+    sources = (*data_sources.as_list(request.data), request.test)
+    paths = [str(each) for each in sources if isinstance(each, str | PathLike)]
     if isinstance(request.model, str | Path) and str(request.model) not in MODEL_KEYWORDS:
         paths.append(str(request.model))
     for name in paths:

@@ -20,7 +20,7 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState, checkpoint_buffers
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec, parse
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
 from hydra_node.evaluation.curve import checkpoint_spacing
 from hydra_node.evaluation.validation_text import NO_IMPROVEMENT, validation_event
@@ -57,7 +57,7 @@ def plan_locally(session: Session, request: JobRequest) -> Plan:
     with temporary_store() as store:
 
         async def work(report: Listener) -> Plan:
-            async with open_store(session, inputs.sources.values(), store) as ipfs:
+            async with open_store(session, inputs.all_sources(), store) as ipfs:
                 planned = await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False)
                 return plan_report.report_local_plan(request, planned, report, _count_threads(session))
 
@@ -71,12 +71,14 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
     """
     request = _for_this_machine(session, request)
     check_out(request, out)
+    if request.test is not None and export.is_weights_file(out):
+        raise InvalidOptionError("--test cannot score a file of weights", remedy="pass a folder as --out")
     threads = _count_threads(session)
     inputs = resolve_inputs(session, request)
     confirm_data(session, inputs)
 
     async def work(report: Listener) -> ModelExported:
-        async with open_store(session, inputs.sources.values(), store) as ipfs:
+        async with open_store(session, inputs.all_sources(), store) as ipfs:
             planned = await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False)
             release_freed_memory()
             folder = session.config.home / "local" / _run_name(request, planned.spec)

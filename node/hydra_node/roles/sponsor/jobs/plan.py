@@ -49,6 +49,7 @@ from hydra_node.models.recipe import (
     TransformersRecipe,
 )
 from hydra_node.roles.sponsor.jobs.crowd import CROWD_SEATS, Crowd, LinkKind, worth
+from hydra_node.roles.sponsor.jobs.holdout_check import check_holdout
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system import filesystem
@@ -148,6 +149,8 @@ def plan(
             ipfs, inputs.sources, reading, license_name=request.license_name, report=note, model=request.model
         )
         model_name = choose_model(ipfs, dataset, str(request.model), note)
+        if inputs.holdout:
+            check_holdout(ipfs, inputs.holdout, dataset, inputs.sources.values(), report)
         report(Busy("preparing the model and its samples"))
         from hydra_node.models import compiler  # only now, so that a mistake in the data does not wait for torch
 

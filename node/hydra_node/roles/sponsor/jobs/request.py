@@ -67,6 +67,14 @@ class JobRequest(Options):
     or a map-style `torch.utils.data.Dataset` of mappings or tuples. Each item is read once, so random augmentation
     is frozen.
     """
+    test: Annotated["Source | None", COMMON] = None
+    """Private test set on which to evaluate the model.
+
+    It is checked before anything is paid or trained, stays on this machine, and opens no second job if it changes.
+    If `create_job` does not wait for the job, call `evaluate` later.
+    """
+    group_by: Sequence[str] = ()
+    """Columns of `test` by whose values the results are divided. The model need not read them."""
     reward: Annotated[Amount, COMMON] = ""
     """Tokens to escrow, such as 500 or "0.5 USDC". What is not spent is refunded. Only a devnet has a default."""
     title: str = ""
@@ -108,7 +116,15 @@ class JobRequest(Options):
         self.training.reject_overridden(self.spec)
         if len(self.title) > MAX_TITLE_LENGTH or not self.title.isprintable():
             raise InvalidOptionError("invalid --title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
+        if self.group_by and self.test is None:
+            raise InvalidOptionError("--group-by has no effect without --test", remedy="remove it, or add --test")
         self._check_model_fits()
+
+    @property
+    def test_columns(self) -> ReadOptions:
+        """How to read the test set. The other options choose columns, and a dropped one may define its groups."""
+        shared = ("encoding", "parts", "skip_unlabeled", "skip_unusable")
+        return ReadOptions(**{name: getattr(self.columns, name) for name in shared})
 
     def _check_model_fits(self) -> None:
         """Raise InvalidOptionError if options for a named model and for the sponsor's own module are mixed."""
@@ -124,9 +140,15 @@ class JobRequest(Options):
                 raise InvalidOptionError("--data is empty", expected="at least one source")
             for source in sources:
                 data_sources.check_source("--data", source)
+            if self.test is not None:
+                data_sources.check_source("--test", self.test)
             return
         if self.loss is None or all(isinstance(each, str | Path | data_sources.DataHandle) for each in sources):
             raise InvalidOptionError("a module needs a loss, and its data as arrays or a torch dataset")
+        if self.test is not None:
+            raise InvalidOptionError(
+                "only your own code can run your module on a test set", remedy="remove --test, and use Job.load_into"
+            )
         inapplicable = ("task", "lora", "head_only", "max_length", "image_size", "target_language")
         self.training.reject_changed("your own module", *inapplicable)
         self.columns.reject_changed("your own module")
