@@ -24,9 +24,7 @@ from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.scoring_models import catalog
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 
-WORDS = (
-    "the my parcel is late has not come where can I log in password lost thank you größe ọjà 你好 soon again".split()
-)  # noqa: SIM905
+WORDS = "the my parcel is late has not come where can I log in password lost thank you größe ọjà 你好 soon again"
 LABEL = Column("label", "category", "label", names=("a", "b", "c"))
 
 
@@ -65,7 +63,7 @@ def main():
     def labeled(name, values):
         return [{name: value, "label": "abc"[number % 3]} for number, value in enumerate(values)]
 
-    texts = [" ".join(random.choice(WORDS, 7)) for _ in range(80)]
+    texts = [" ".join(random.choice(WORDS.split(), 7)) for _ in range(80)]
     clips = [audio.decode(recording(random)) for _ in range(44)]
     photo = images.decode(resources.files("sklearn.datasets.images").joinpath("china.jpg").read_bytes())
     corners = random.randint(0, 300, (60, 2)).tolist()
