@@ -2,7 +2,7 @@
 
 Start at `relayer`, which takes a submission from its commitment on the chain to its pay. `campaigns` has the HTTP
 routes that describe campaigns, `previews` renders their examples and prompts, and `uploads` parses what a browser
-sends.
+sends. `parts` joins an upload that arrives in several requests.
 
 A public gateway adds `routes`, where visitors sign their uploads, and `budget`, which limits what strangers can make it
 spend. A host's page adds the package `gateway.people` instead.

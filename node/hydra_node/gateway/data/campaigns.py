@@ -8,7 +8,7 @@ import hashlib
 import json
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
-from typing import Annotated, Any, TypeVar
+from typing import IO, Annotated, Any, TypeVar
 
 import msgspec
 from aiohttp import web
@@ -17,6 +17,7 @@ from hydra_node.chain.bindings.events import Committed, Revoked
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.datasets import items
 from hydra_node.gateway.data import uploads
+from hydra_node.gateway.data.parts import UploadParts
 from hydra_node.gateway.data.previews import preview_row
 from hydra_node.gateway.data.relayer import Relayer
 from hydra_node.protocol.campaigns.budget_queue import intake_of
@@ -40,6 +41,8 @@ MAX_SHOWN_CLASSES = 12
 T = TypeVar("T")
 CampaignNumber = Annotated[int, msgspec.Meta(ge=1, lt=10**18)]
 Commitment = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-f]{64}\Z")]
+_BEGINNING = web.RequestKey[IO[bytes] | None]("beginning")
+_CHUNK_BYTES = 2**20
 
 
 class _PromptsQuery(msgspec.Struct):
@@ -61,6 +64,7 @@ class CampaignApi(ABC):
         self._workers = asyncio.Semaphore(MAX_WORKERS)
         self._readers = asyncio.Semaphore(MAX_WORKERS)  # apart, so that no poll is ever ahead of an upload
         self._withdrawing = asyncio.Lock()  # apart too, because a withdrawal waits for a block
+        self._parts = UploadParts()
 
     def routes(self) -> list[web.RouteDef]:
         """Return the HTTP routes under /data/, for the gateway's server."""
@@ -70,7 +74,8 @@ class CampaignApi(ABC):
             web.post("/data/campaigns/{campaign:[0-9]{1,18}}/prompts", self._prompts),
             web.post("/data/campaigns/{campaign:[0-9]{1,18}}/matches", self._matches),
             web.get("/data/campaigns/{campaign:[0-9]{1,18}}/admission", self._admission),
-            web.post("/data/submissions", self._upload),
+            web.post("/data/parts", self._upload_part),
+            web.post("/data/submissions", self._finish_upload),
             web.get("/data/submissions/{id}", self._status),
             web.get("/data/accounts/{account}", self._account),
             web.post("/data/withdrawals", self._withdraw),
@@ -95,6 +100,14 @@ class CampaignApi(ABC):
     @abstractmethod
     async def _withdraw(self, request: web.Request) -> web.StreamResponse:
         """Withdraw a submission, and answer once the chain has recorded that."""
+
+    async def _upload_part(self, request: web.Request) -> web.StreamResponse:
+        await self._parts.append(request, read_chunks(request, uploads.MAX_UPLOAD_BYTES))
+        return web.json_response({})
+
+    async def _finish_upload(self, request: web.Request) -> web.StreamResponse:
+        with self._parts.beginning(request) as request[_BEGINNING]:
+            return await self._upload(request)
 
     async def _campaigns(self, _request: web.Request) -> web.StreamResponse:
         client = self._relayer.client
@@ -224,15 +237,21 @@ async def _read_list(request: web.Request, kind: type[T]) -> T:
 
 
 async def read_chunks(request: web.Request, limit: int) -> AsyncIterator[bytes]:
-    """Yield the body of an HTTP request in pieces, as it arrives.
+    """Yield the body of an HTTP request in pieces, as it arrives. Any earlier parts of its upload come first.
 
     Raises:
         HTTPRequestEntityTooLarge: The body exceeds `limit` bytes.
         HTTPRequestTimeout: Nothing has arrived for `STALL_SECONDS`, or the connection is lost.
     """
+    beginning = request.get(_BEGINNING)
+
+    async def read() -> bytes:
+        earlier = await asyncio.to_thread(beginning.read, _CHUNK_BYTES) if beginning else b""
+        return earlier or await asyncio.wait_for(request.content.readany(), STALL_SECONDS)
+
     received = 0
     try:
-        while chunk := await asyncio.wait_for(request.content.readany(), STALL_SECONDS):
+        while chunk := await read():
             received += len(chunk)
             if received > limit:
                 raise web.HTTPRequestEntityTooLarge(limit, received, text="Too many items.")
