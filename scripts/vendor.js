@@ -9,6 +9,7 @@
 const fs = require("node:fs");
 const path = require("node:path");
 const esbuild = require("esbuild");
+const { SYNTAX } = require("./old_browsers.js");
 
 const ROOT = path.resolve(__dirname, "..");
 const OUT = process.argv[2] ?? path.join(ROOT, "node/hydra_node");
@@ -20,13 +21,16 @@ const DASHBOARD = {
 
 const GATEWAY = {
   "blake3.js": 'export { blake3 } from "@noble/hashes/blake3"; export { bytesToHex } from "@noble/hashes/utils";',
+  "fixes.js": `
+    export { default as dialogPolyfill } from "dialog-polyfill";
+    export { default as idbReady } from "safari-14-idb-fix";`,
   "idb-keyval.js": 'export { createStore, delMany, get, keys, set, setMany, update, values } from "idb-keyval";',
   "viem.js": `
     export { hexToBytes, sha256 } from "viem";
     export { generatePrivateKey, privateKeyToAccount } from "viem/accounts";`,
 };
 
-function vendor(page, bundles) {
+function vendor(page, bundles, syntax) {
   const out = path.join(OUT, page, "static/vendor");
   const packages = new Set();
   fs.mkdirSync(out, { recursive: true });
@@ -40,7 +44,7 @@ function vendor(page, bundles) {
       bundle: true,
       minify: true,
       format: "esm",
-      target: "es2022",
+      ...syntax,
       legalComments: "none",
       metafile: true,
     });
@@ -58,5 +62,5 @@ function vendor(page, bundles) {
   fs.writeFileSync(path.join(out, "LICENSES.txt"), notices.join(`\n${"-".repeat(80)}\n\n`));
 }
 
-vendor("dashboard", DASHBOARD);
-vendor("gateway", GATEWAY);
+vendor("dashboard", DASHBOARD, { target: "es2022" });
+vendor("gateway", GATEWAY, SYNTAX);

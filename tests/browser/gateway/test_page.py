@@ -295,6 +295,23 @@ async def test_a_result_is_sent_while_the_engine_blocks_and_a_rejection_is_final
         await phone.shows("#compute-button", "Start computing")
 
 
+async def test_it_says_so_if_only_the_socket_fails(phone: Phone) -> None:
+    """The socket goes to a route that refuses it, as a proxy without WebSockets does."""
+    await phone.page.add_init_script(
+        """window.isBlocked = true;
+        window.WebSocket = class extends WebSocket {
+          constructor(url, protocols) { super(isBlocked ? url.replace("/socket/", "/none/") : url, protocols); }
+        };"""
+    )
+    async with phone.gateway():
+        await phone.start()
+        await phone.shows("#compute-status", "This page works, but its connection for computing does not open")
+        await phone.page.evaluate("window.isBlocked = false")
+        await phone.computes()
+    await phone.shows("#compute-error", "cannot be reached")
+    await expect(phone.page.locator("#compute-status")).not_to_contain_text("This page works")
+
+
 async def test_a_stranger_needs_an_invitation_which_a_tap_redeems_for_one_key(phone: Phone) -> None:
     page = phone.page
     async with phone.gateway(trains=False) as gateway:

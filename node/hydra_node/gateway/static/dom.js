@@ -1,5 +1,6 @@
 // DOM helpers. Strings always become text nodes and are never parsed as HTML.
 
+import { dialogPolyfill } from "./vendor/fixes.js";
 import { t } from "./words.js";
 
 const MAX_TEXT = 500;
@@ -63,6 +64,15 @@ export function filePicker(text, attributes, onFiles) {
   return h("label", { class: "button" }, text, h("input", { type: "file", ...attributes, change }));
 }
 
+/** Show a <dialog> in front of the page, also before iOS 15.4, which does not know the element. */
+export function showDialog(dialog) {
+  if (!dialog.showModal) {
+    dialog.classList.add("imitated");
+    dialogPolyfill.registerDialog(dialog);
+  }
+  dialog.showModal();
+}
+
 /**
  * Show a dialog with a button for each of the `choices`. Return the key of the chosen one, or "" for going back.
  *
@@ -74,7 +84,7 @@ export function askVisitor(title, content, choices) {
   );
   const dialog = h("dialog", { "aria-label": title }, h("h2", {}, title), content, buttons);
   document.body.append(dialog);
-  dialog.showModal();
+  showDialog(dialog);
   return new Promise((resolve) => {
     dialog.addEventListener("close", () => {
       dialog.remove();

@@ -4,6 +4,7 @@
 // The same files serve a public gateway, where the visitor signs with the key in wallet.js, and a host's page, where
 // person.js knows the visitor by a personal link. site.js says which of the two this is.
 
+import "./compatibility.js";
 import { ComputeSection } from "./compute/section.js";
 import * as data from "./data/section.js";
 import { at, reporting, saveFile } from "./dom.js";
@@ -11,6 +12,7 @@ import { currentPerson, LINK } from "./person.js";
 import { mountProfile } from "./profile.js";
 import { isHosted } from "./site.js";
 import { countRequests } from "./traffic.js";
+import { idbReady } from "./vendor/fixes.js";
 import * as wallet from "./wallet.js";
 import { mountWelcome } from "./welcome.js";
 import { t, translateDocument } from "./words.js";
@@ -27,7 +29,7 @@ at("backup").addEventListener("click", () => {
 at("restore").addEventListener(
   "change",
   reporting("wallet-status", async ({ target }) => {
-    const text = await target.files[0].slice(0, 4096).text();
+    const text = await new Response(target.files[0].slice(0, 4096)).text();
     target.value = "";
     if (!confirm(t("Replace this browser's key? Its tokens are lost unless you have a backup of it."))) return "";
     wallet.restore(text);
@@ -42,6 +44,15 @@ async function keepOffline() {
   await navigator.serviceWorker?.register("/offline.js");
 }
 
+function mount() {
+  if (isHosted && !currentPerson()) return mountWelcome();
+  if (isHosted) mountProfile();
+  if (isHosted) keepOffline().catch((error) => console.warn("The page cannot open without a connection:", error));
+  data.mount();
+  showWallet();
+  new ComputeSection().mount();
+}
+
 translateDocument();
 at("pay-goes").addEventListener("click", () => at("wallet").setAttribute("open", ""));
 at("unencrypted").hidden = isSecureContext;
@@ -50,12 +61,4 @@ countRequests();
 document.body.className = isHosted ? "is-hosted" : "is-public";
 // A link that opens in this tab does not load the page by itself.
 addEventListener("hashchange", () => isHosted && LINK.test(location.hash) && location.reload());
-if (isHosted && !currentPerson()) {
-  mountWelcome();
-} else {
-  if (isHosted) mountProfile();
-  if (isHosted) keepOffline().catch((error) => console.warn("The page cannot open without a connection:", error));
-  data.mount();
-  showWallet();
-  new ComputeSection().mount();
-}
+idbReady().then(mount); // on iOS 14.6, IndexedDB never opens if it is used too early

@@ -4,10 +4,9 @@ import * as records from "./data/records.js";
 import * as unsent from "./data/unsent.js";
 import { askVisitor, at, field, h, reporting, showText } from "./dom.js";
 import { currentAccount as account, currentPerson, forgetPerson, rememberPerson, switchTo } from "./person.js";
-import { getJson } from "./request.js";
+import { getJson, isReachable } from "./request.js";
 import { t } from "./words.js";
 
-const PROBE_TIMEOUT_MS = 5000;
 const STATES = {
   unconfirmed: t("You can take part now. Once the organizer has confirmed you, you can also listen and train."),
   removed: t("The organizer has removed you. You can still withdraw what you gave."),
@@ -37,9 +36,7 @@ const markKept = () => rememberPerson({ account, hasKeptLink: true });
 
 /** Return whether the page would load again. Behind a host's own certificate, a browser keeps no copy of it. */
 async function canLoadAgain() {
-  if ((await navigator.serviceWorker?.getRegistration())?.active) return true;
-  const probe = fetch("/", { method: "HEAD", cache: "no-store", signal: AbortSignal.timeout(PROBE_TIMEOUT_MS) });
-  return probe.then(Boolean, () => false);
+  return Boolean((await navigator.serviceWorker?.getRegistration())?.active) || isReachable();
 }
 
 /** Make way for another person, which loads the page again. Without a connection, that could end all recording. */

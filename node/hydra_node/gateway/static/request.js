@@ -1,13 +1,28 @@
 // HTTP requests to the gateway. On a host's page, each carries the secret of a person, by default of the current one.
 
 import { authorization } from "./person.js";
+import { bytesToHex } from "./vendor/blake3.js";
 import { t, translateMessage } from "./words.js";
 
 const TIMEOUT_MS = 30_000; // a connection that died silently would otherwise keep a request open for many minutes
 const UPLOAD_TIMEOUT_MS = 600_000;
+const PROBE_TIMEOUT_MS = 5000;
+const PART_BYTES = 1_000_000; // by default, nginx refuses a request of more than 1 MiB
+const MIN_PART_BYTES = 8000;
+const TOO_LARGE = 413;
+
+/** Names this page's upload, of which it has one at a time. Starting another replaces what is left of the last. */
+const uploadName = bytesToHex(crypto.getRandomValues(new Uint8Array(16)));
 
 /** Settles when the latest upload has ended, in whichever way. */
 let uploading;
+
+/** Return a signal that aborts a request after some time. Browsers have `AbortSignal.timeout` only since 2022. */
+function timeout(milliseconds) {
+  const controller = new AbortController();
+  setTimeout(() => controller.abort(), milliseconds);
+  return controller.signal;
+}
 
 /**
  * Return the gateway's JSON answer. An error's message is for the visitor, and it has the HTTP `status`, if any.
@@ -20,9 +35,20 @@ async function request(url, options, person = undefined) {
   const response = await fetch(url, { ...options, headers }).catch((cause) => {
     throw Object.assign(new Error(t("The gateway cannot be reached."), { cause }), { isUnreachable: true });
   });
-  if (!response.ok)
-    throw Object.assign(new Error(translateMessage(await response.text())), { status: response.status });
-  return response.json();
+  if (response.ok) return response.json();
+  // The gateway explains a failure in plain text. A proxy sends a whole web page, or nothing.
+  const text = /html/.test(response.headers.get("Content-Type")) ? "" : await response.text();
+  const message = translateMessage(text) || t("The gateway cannot be reached.");
+  throw Object.assign(new Error(message), { status: response.status });
+}
+
+/** Return whether the gateway serves its page at this moment. */
+export function isReachable() {
+  const probe = fetch("/", { method: "HEAD", cache: "no-store", signal: timeout(PROBE_TIMEOUT_MS) });
+  return probe.then(
+    (response) => response.ok,
+    () => false,
+  );
 }
 
 /**
@@ -30,19 +56,38 @@ async function request(url, options, person = undefined) {
  */
 export async function getJson(url, person) {
   await uploading;
-  return request(url, { signal: AbortSignal.timeout(TIMEOUT_MS) }, person);
+  return request(url, { signal: timeout(TIMEOUT_MS) }, person);
 }
 
 /** Send a slow POST request, such as an upload, with URL parameters and an optional binary body. Return its JSON. */
 export function post(path, query, body, person) {
-  const signal = AbortSignal.timeout(UPLOAD_TIMEOUT_MS);
+  const signal = timeout(UPLOAD_TIMEOUT_MS);
   const answer = request(`${path}?${new URLSearchParams(query)}`, { method: "POST", body, signal }, person);
   uploading = Promise.allSettled([answer]);
   return answer;
 }
 
+/**
+ * Send a body of any size as `post` does, but in requests that a proxy accepts. gateway/data/parts.py joins them.
+ *
+ * @param {ArrayBuffer} body
+ */
+export async function postInParts(path, query, body, person, partBytes = PART_BYTES) {
+  try {
+    let offset = 0;
+    for (; offset + partBytes < body.byteLength; offset += partBytes) {
+      await post("/data/parts", { upload: uploadName, offset }, body.slice(offset, offset + partBytes), person);
+    }
+    return await post(path, offset ? { ...query, upload: uploadName, offset } : query, body.slice(offset), person);
+  } catch (error) {
+    const half = Math.floor(Math.min(partBytes, body.byteLength) / 2);
+    if (error.status !== TOO_LARGE || half < MIN_PART_BYTES) throw error;
+    return postInParts(path, query, body, person, half);
+  }
+}
+
 /** Send `value` as JSON in a POST request, and return the JSON of the answer. */
 export function postJson(url, value, timeoutMs = TIMEOUT_MS) {
   const headers = { "Content-Type": "application/json" };
-  return request(url, { method: "POST", headers, body: JSON.stringify(value), signal: AbortSignal.timeout(timeoutMs) });
+  return request(url, { method: "POST", headers, body: JSON.stringify(value), signal: timeout(timeoutMs) });
 }

@@ -59,7 +59,7 @@ export function countRequests() {
   const observer = new PerformanceObserver((list) => {
     const requests = /** @type {PerformanceResourceTiming[]} */ (list.getEntries());
     for (const { transferSize = 0 } of requests) count(HEADER_BYTES + transferSize);
-    waitedMs = requests.at(-1).duration;
+    waitedMs = requests[requests.length - 1].duration;
   });
   observer.observe({ type: "resource", buffered: true });
 }

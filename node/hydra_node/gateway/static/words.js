@@ -17,7 +17,7 @@ export function t(english, values = {}) {
 }
 
 /** A host's people have never heard of a gateway. */
-const plain = (english) => (isHosted ? english.replaceAll("gateway", "host") : english);
+const plain = (english) => (isHosted ? english.replace(/gateway/g, "host") : english);
 
 /** Keep a value such as "2 HYDRA" from being reordered with the right-to-left words around it. */
 function isolate(value) {

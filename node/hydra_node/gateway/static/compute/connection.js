@@ -2,7 +2,7 @@
 
 import { sha256Hex } from "../exact/files.js";
 import { currentPerson } from "../person.js";
-import { post } from "../request.js";
+import { getJson, post } from "../request.js";
 import * as traffic from "../traffic.js";
 import { hexToBytes } from "../vendor/viem.js";
 import { t, translateMessage } from "../words.js";
@@ -19,15 +19,15 @@ const MIN_LINK_SPEED = 50_000; // bytes per second
 
 /** One WebSocket to the gateway, on which this device receives micro-batches and returns their signed gradients. */
 export class Connection {
-  #terms;
-  #engine;
-  #listener;
-  #socket;
+  _terms;
+  _engine;
+  _listener;
+  _socket;
   /** The text that identifies this connection in all signatures. */
-  #session = "";
+  _session = "";
   /** Settles when the latest assignment has been answered. */
-  #answered = Promise.resolve();
-  #outstanding = 0;
+  _answered = Promise.resolve();
+  _outstanding = 0;
 
   /**
    * @param {Terms} terms
@@ -35,9 +35,9 @@ export class Connection {
    * @param {{onIdle: () => void, onResult: (samples: number) => void}} listener
    */
   constructor(terms, engine, listener) {
-    this.#terms = terms;
-    this.#engine = engine;
-    this.#listener = listener;
+    this._terms = terms;
+    this._engine = engine;
+    this._listener = listener;
   }
 
   /**
@@ -48,10 +48,10 @@ export class Connection {
   async run(signal) {
     const protocols = currentPerson() ? [await fetchTicket()] : [];
     signal.throwIfAborted();
-    const { job, summary } = this.#terms.offer;
+    const { job, summary } = this._terms.offer;
     const socket = new WebSocket(`${location.origin.replace(/^http/, "ws")}/compute/socket/${job}`, protocols);
     socket.binaryType = "arraybuffer";
-    this.#socket = socket;
+    this._socket = socket;
 
     let end;
     const ended = new Promise((_, reject) => {
@@ -64,10 +64,14 @@ export class Connection {
     );
     socket.onmessage = ({ data }) => {
       watchdog.restart();
-      this.#receive(data).catch(end);
+      this._receive(data).catch(end);
     };
-    socket.onclose = ({ code, reason }) => {
-      const message = translateMessage(reason);
+    let hasOpened = false;
+    socket.onopen = () => {
+      hasOpened = true;
+    };
+    socket.onclose = async ({ code, reason }) => {
+      const message = hasOpened ? translateMessage(reason) : await whyNoSocket(job);
       end(code === REJECTED ? new Error(message) : retryable(message));
     };
     signal.addEventListener("abort", end);
@@ -81,43 +85,58 @@ export class Connection {
     }
   }
 
-  get #isOpen() {
-    return this.#socket.readyState === WebSocket.OPEN;
+  get _isOpen() {
+    return this._socket.readyState === WebSocket.OPEN;
   }
 
-  async #receive(message) {
+  async _receive(message) {
     if (message instanceof ArrayBuffer) {
-      this.#answered = this.#answer(message, this.#answered);
-      return this.#answered;
+      this._answered = this._answer(message, this._answered);
+      return this._answered;
     }
     // The first text is a nonce, and all others are heartbeats.
-    if (!this.#session) await this.#greet(message);
-    if (this.#isOpen && this.#outstanding === 0) this.#listener.onIdle();
+    if (!this._session) await this._greet(message);
+    if (this._isOpen && this._outstanding === 0) this._listener.onIdle();
   }
 
-  async #greet(nonce) {
-    const { offer, signer } = this.#terms;
+  async _greet(nonce) {
+    const { offer, signer } = this._terms;
     const address = signer.address.toLowerCase();
-    this.#session = `hydra-worker:${offer.gateway}:${offer.job}:${nonce}:${address}`;
-    const signature = await signer.signMessage({ message: this.#session });
-    this.#socket.send(JSON.stringify({ address, signature }));
+    this._session = `hydra-worker:${offer.gateway}:${offer.job}:${nonce}:${address}`;
+    const signature = await signer.signMessage({ message: this._session });
+    this._socket.send(JSON.stringify({ address, signature }));
   }
 
   /** The engine gets an assignment at once, so that it computes while the previous result is signed and uploaded. */
-  async #answer(assignment, previousAnswer) {
+  async _answer(assignment, previousAnswer) {
     const { number, samples } = readAssignment(assignment);
     traffic.count(assignment.byteLength);
-    this.#outstanding += 1;
-    const result = await this.#engine.compute(assignment);
-    const message = `${this.#session}:${number}:${await sha256Hex(resultBody(result))}`;
-    setSignature(result, hexToBytes(await this.#terms.signer.signMessage({ message })));
+    this._outstanding += 1;
+    const result = await this._engine.compute(assignment);
+    const message = `${this._session}:${number}:${await sha256Hex(resultBody(result))}`;
+    setSignature(result, hexToBytes(await this._terms.signer.signMessage({ message })));
     await previousAnswer; // digests can finish out of order
-    this.#outstanding -= 1;
-    if (!this.#isOpen) return;
-    this.#socket.send(result);
+    this._outstanding -= 1;
+    if (!this._isOpen) return;
+    this._socket.send(result);
     traffic.count(result.byteLength);
-    this.#listener.onResult(samples);
+    this._listener.onResult(samples);
   }
+}
+
+/**
+ * Explain a socket that has not opened, if all else works. Otherwise return "". A browser tells a page no reason.
+ * iOS may accept a host's own certificate for the page and not for its sockets, and a proxy may not forward them.
+ */
+async function whyNoSocket(job) {
+  // The gateway also refuses a socket to a job that has just ended.
+  const offer = await getJson("/compute/offer").catch(() => null);
+  if (offer?.job !== job) return "";
+  const problem = t("This page works, but its connection for computing does not open.");
+  const remedy = t(
+    "If the browser has warned you about this page, use another device, or ask for a link without that warning. Otherwise, try another network, or tell whoever runs the page that WebSockets do not get through.",
+  );
+  return `${problem} ${remedy}`;
 }
 
 /** Return what admits one socket to a host's page. A page can set no header on a socket but its subprotocol. */

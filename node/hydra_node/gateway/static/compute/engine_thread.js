@@ -10,14 +10,14 @@ const STALLED_SECONDS = 120; // enough for one part of a download on the slowest
 
 /** The page's handle on the Web Worker that loads a job's model and computes its gradients. */
 export class EngineThread {
-  #worker;
+  _worker;
   /** The promises of the messages that the worker has yet to answer, oldest first. */
-  #unanswered = [];
-  #failure;
+  _unanswered = [];
+  _failure;
 
   /** Whether the thread has ended, after which it computes nothing. */
   get closed() {
-    return Boolean(this.#failure);
+    return Boolean(this._failure);
   }
 
   /**
@@ -31,7 +31,7 @@ export class EngineThread {
     const watchdog = new Watchdog(STALLED_SECONDS, () => this.close(retryable(t("The download stalled."))));
     const abort = () => this.close();
     let counted = 0;
-    this.#start(({ loaded, fetched }) => {
+    this._start(({ loaded, fetched }) => {
       watchdog.restart();
       traffic.count(fetched - counted);
       counted = fetched;
@@ -40,7 +40,7 @@ export class EngineThread {
     watchdog.restart();
     signal.addEventListener("abort", abort);
     try {
-      await this.#ask({ summary, headers: authorization() }, []);
+      await this._ask({ summary, headers: authorization() }, []);
     } finally {
       watchdog.stop();
       signal.removeEventListener("abort", abort);
@@ -53,31 +53,31 @@ export class EngineThread {
    * @param {ArrayBuffer} assignment Moves to the other thread, and is empty afterwards.
    */
   compute(assignment) {
-    return this.#ask(assignment, [assignment]);
+    return this._ask(assignment, [assignment]);
   }
 
   /** End the thread, and reject what it has not answered. */
   close(failure = new Error(t("The computation was stopped."))) {
-    this.#failure = failure;
-    this.#worker.onmessage = null; // answers may already be on their way
-    this.#worker.terminate();
-    for (const { reject } of this.#unanswered.splice(0)) reject(failure);
+    this._failure = failure;
+    this._worker.onmessage = null; // answers may already be on their way
+    this._worker.terminate();
+    for (const { reject } of this._unanswered.splice(0)) reject(failure);
   }
 
-  #start(onProgress) {
-    this.#worker = new Worker(new URL("./worker.js", import.meta.url), { type: "module" });
+  _start(onProgress) {
+    this._worker = new Worker(new URL("./worker.js", import.meta.url), { type: "module" });
     // The worker reports its own errors, so this one typically means that its script did not arrive.
-    this.#worker.onerror = () => this.close(retryable(t("The computation could not start.")));
-    this.#worker.onmessage = ({ data: { progress, failure, answer } }) => {
+    this._worker.onerror = () => this.close(retryable(t("The computation could not start.")));
+    this._worker.onmessage = ({ data: { progress, failure, answer } }) => {
       if (progress) onProgress(progress);
       else if (failure) this.close(Object.assign(new Error(), failure));
-      else this.#unanswered.shift().resolve(answer);
+      else this._unanswered.shift().resolve(answer);
     };
   }
 
-  #ask(message, transfer) {
-    if (this.closed) return Promise.reject(this.#failure);
-    this.#worker.postMessage(message, transfer);
-    return new Promise((resolve, reject) => this.#unanswered.push({ resolve, reject }));
+  _ask(message, transfer) {
+    if (this.closed) return Promise.reject(this._failure);
+    this._worker.postMessage(message, transfer);
+    return new Promise((resolve, reject) => this._unanswered.push({ resolve, reject }));
   }
 }

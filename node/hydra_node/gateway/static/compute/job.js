@@ -24,90 +24,90 @@ export class Job {
   reason = "";
   /** The fraction of the model that is loaded. */
   progress = 0;
-  #terms;
-  #listener;
+  _terms;
+  _listener;
   /** @type {EngineThread | undefined} */
-  #engine;
+  _engine;
   /** @type {AbortController | undefined} Absent during a pause. */
-  #running;
-  #failures = 0;
+  _running;
+  _failures = 0;
 
   /**
    * @param {Terms} terms
    * @param {{onChange: () => void, onSamples: (count: number) => void, onFailure: (error: Error) => void}} listener
    */
   constructor(terms, listener) {
-    this.#terms = terms;
-    this.#listener = listener;
+    this._terms = terms;
+    this._listener = listener;
   }
 
   /** @param {Terms} terms */
   hasTerms(terms) {
     const identify = ({ offer, signer }) =>
       JSON.stringify([offer?.gateway, offer?.job, offer?.summary, signer.address]);
-    return identify(terms) === identify(this.#terms);
+    return identify(terms) === identify(this._terms);
   }
 
   /** Start or continue the work, unless it is running. */
   resume() {
-    if (this.#running) return;
-    this.#running = new AbortController();
-    this.#work(this.#running.signal).catch(this.#listener.onFailure);
+    if (this._running) return;
+    this._running = new AbortController();
+    this._work(this._running.signal).catch(this._listener.onFailure);
   }
 
   /** Disconnect or stop downloading, but keep a loaded model. */
   pause() {
-    this.#running?.abort();
-    this.#running = undefined;
+    this._running?.abort();
+    this._running = undefined;
   }
 
   /** Stop the work for good, and free the model's memory. */
   close() {
     this.pause();
-    this.#engine?.close();
+    this._engine?.close();
   }
 
-  async #work(signal) {
+  async _work(signal) {
     while (!signal.aborted) {
       try {
-        if (!this.#engine || this.#engine.closed) await this.#load(signal);
-        await this.#connect(signal);
+        if (!this._engine || this._engine.closed) await this._load(signal);
+        await this._connect(signal);
       } catch (error) {
         if (signal.aborted) return;
         if (!error.retryable) throw error;
-        this.#enter(Stage.RETRYING, error.message);
-        await backOff(this.#failures);
-        this.#failures += 1;
+        this._enter(Stage.RETRYING, error.message);
+        await backOff(this._failures);
+        this._failures += 1;
       }
     }
   }
 
-  #load(signal) {
-    const { summary } = this.#terms.offer;
+  _load(signal) {
+    const { summary } = this._terms.offer;
     const onProgress = (loadedBytes) => {
       this.progress = loadedBytes / summary.download_bytes;
-      this.#enter(Stage.LOADING);
+      this._enter(Stage.LOADING);
     };
-    this.#engine = new EngineThread();
-    return this.#engine.load(summary, onProgress, signal);
+    this._engine = new EngineThread();
+    return this._engine.load(summary, onProgress, signal);
   }
 
-  #connect(signal) {
-    if (this.stage !== Stage.RETRYING) this.#enter(Stage.CONNECTING);
-    const connection = new Connection(this.#terms, this.#engine, {
-      onIdle: () => this.#enter(Stage.WAITING),
+  _connect(signal) {
+    if (this.stage !== Stage.RETRYING) this._enter(Stage.CONNECTING);
+    const connection = new Connection(this._terms, this._engine, {
+      onIdle: () => this._enter(Stage.WAITING),
       onResult: (samples) => {
-        this.#failures = 0;
-        this.#listener.onSamples(samples);
-        this.#enter(samples > 0 ? Stage.COMPUTING : Stage.WAITING);
+        this._failures = 0;
+        this._listener.onSamples(samples);
+        this._enter(samples > 0 ? Stage.COMPUTING : Stage.WAITING);
       },
     });
     return connection.run(signal);
   }
 
-  #enter(stage, reason = "") {
+  _enter(stage, reason = "") {
     this.stage = stage;
     this.reason = reason;
-    queueMicrotask(this.#listener.onChange); // not at once, since the listener itself calls `resume`
+    queueMicrotask(this._listener.onChange); // not at once, since the listener itself calls `resume`
   }
 }

@@ -9,6 +9,9 @@ const MEMORY_SHARE = 0.4; // of the device's memory that a tab can expect
 const ASSUMED_MEMORY = 2 ** 31; // for a tab, where the browser does not tell
 const BYTES_PER_PARAMETER = 8; // a float32 weight down, and its gradient up
 
+/** Whether the browser lacks what computing needs, which is more than the rest of the page does. */
+export const isTooOld = !(globalThis.WebAssembly && globalThis.DecompressionStream && AbortSignal.timeout);
+
 /** Show an answer of /compute/offer, which is null if there is no job. */
 export function showOffer(offer) {
   showFacts("compute-offer", offer ? describe(offer) : {});
@@ -18,8 +21,6 @@ export function showOffer(offer) {
 export function obstacle(offer) {
   if (!offer && currentPerson()) return t("Once started, this page trains whenever the organizer has a job for it.");
   if (!offer) return t("No job is ready for browsers. Once started, this page takes the next one by itself.");
-  const isModern = globalThis.WebAssembly && globalThis.Worker && globalThis.DecompressionStream;
-  if (!isModern) return t("This browser is too old to compute.");
   const needed = offer.summary.memory_bytes;
   const available = availableMemory();
   if (needed <= available) return "";

@@ -22,21 +22,21 @@ export function backOff(failures) {
  * restarts, connections end without any error, so only silence shows that.
  */
 export class Watchdog {
-  #milliseconds;
-  #onSilence;
-  #timer;
+  _milliseconds;
+  _onSilence;
+  _timer;
 
   constructor(seconds, onSilence) {
-    this.#milliseconds = 1000 * seconds;
-    this.#onSilence = onSilence;
+    this._milliseconds = 1000 * seconds;
+    this._onSilence = onSilence;
   }
 
   restart() {
     this.stop();
-    this.#timer = setTimeout(this.#onSilence, this.#milliseconds);
+    this._timer = setTimeout(this._onSilence, this._milliseconds);
   }
 
   stop() {
-    clearTimeout(this.#timer);
+    clearTimeout(this._timer);
   }
 }

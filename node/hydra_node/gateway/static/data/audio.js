@@ -16,18 +16,50 @@ const SPEECH_RATIO = 2.5; // 8 dB: speech rises further above its quiet frames, 
 const TAP_FRAMES = 4; // so many loud frames may be a tap on the screen
 const CLIPPED_SAMPLE = 0.9 * FULL_SCALE; // encoding and resampling blur the limit
 const CLIPPED_SHARE = 0.01;
+const DECIMATION = 3;
+const CUTOFF = 7400 / (DECIMATION * SAMPLE_RATE); // in cycles per sample, and just below what a clip can hold
+const FILTER_REACH = 64;
 
 /** Return the clip in a recording or an audio file, without the silence around it. Throws if there is none. */
 export async function decodeClip(file, maxSamples) {
   if (file.size > MAX_FILE_BYTES) throw tooLong(maxSamples);
-  const context = new OfflineAudioContext(1, 1, SAMPLE_RATE); // decoding resamples to the context's rate
-  const decoded = await context.decodeAudioData(await file.arrayBuffer()).catch((cause) => {
+  const decoded = await decodeWaveform(await new Response(file).arrayBuffer()).catch((cause) => {
     throw new Error(t("This browser cannot read the recording. Record it again."), { cause });
   });
-  const waveform = trim(mixDown(decoded));
+  const waveform = trim(decoded);
   if (waveform.length > maxSamples) throw tooLong(maxSamples); // cut off, it would no longer match its text
-  const quantize = (value) => Math.max(-FULL_SCALE, Math.min(FULL_SCALE - 1, Math.round(FULL_SCALE * value)));
-  return Int16Array.from(waveform, quantize);
+  return quantize(waveform);
+}
+
+/** Convert samples between -1 and 1 to 16 bits. */
+export function quantize(waveform) {
+  const round = (value) => Math.max(-FULL_SCALE, Math.min(FULL_SCALE - 1, Math.round(FULL_SCALE * value)));
+  return Int16Array.from(waveform, round);
+}
+
+/** Return the sound of a file in one channel at `SAMPLE_RATE`. Decoding resamples to the rate of its context. */
+async function decodeWaveform(bytes) {
+  const { OfflineAudioContext: Context, webkitOfflineAudioContext: OldContext } = /** @type {any} */ (globalThis);
+  if (Context) return mixDown(await new Context(1, 1, SAMPLE_RATE).decodeAudioData(bytes));
+  // Before iOS 14.5, a context takes no rate below 44.1 kHz, and returns no promise.
+  const context = new OldContext(1, 1, DECIMATION * SAMPLE_RATE);
+  return decimate(mixDown(await new Promise((resolve, reject) => context.decodeAudioData(bytes, resolve, reject))));
+}
+
+/** Divide the rate by `DECIMATION`. A windowed sinc first removes the high tones, which would come back as low ones. */
+function decimate(waveform) {
+  const taps = Float32Array.from({ length: 2 * FILTER_REACH + 1 }, (_, index) => {
+    const distance = index - FILTER_REACH;
+    const sinc = distance ? Math.sin(2 * Math.PI * CUTOFF * distance) / (Math.PI * distance) : 2 * CUTOFF;
+    return sinc * Math.cos((Math.PI * distance) / (2 * FILTER_REACH)) ** 2;
+  });
+  const padded = new Float32Array(waveform.length + taps.length);
+  padded.set(waveform, FILTER_REACH);
+  return new Float32Array(Math.floor(waveform.length / DECIMATION)).map((_, index) => {
+    let sum = 0;
+    for (let tap = 0; tap < taps.length; tap++) sum += taps[tap] * padded[DECIMATION * index + tap];
+    return sum;
+  });
 }
 
 /** Return the error that tells the visitor how long a recording may be. */
@@ -57,7 +89,7 @@ export function warningAbout(clip) {
     return t("This is too loud, and may sound distorted. Record it again further from the microphone, or keep it.");
   }
   const levels = frameLevels(clip).sort((a, b) => a - b);
-  const loud = levels.at(-1 - TAP_FRAMES) ?? 0;
+  const loud = levels[levels.length - 1 - TAP_FRAMES] ?? 0;
   const quiet = levels[Math.floor(levels.length / 4)];
   if (loud < FAINT_LEVEL * FULL_SCALE || loud < SPEECH_RATIO * quiet) {
     return t("Your voice can hardly be heard. Record it again closer to the microphone, or keep it.");
@@ -107,11 +139,11 @@ export function stopPlaying() {
 }
 
 /** Return a clip's samples as a WAV file with 16-bit PCM. */
-export function toWav(clip) {
+export function toWav(clip, sampleRate = SAMPLE_RATE) {
   const [pcm, channels, sampleBytes] = [1, 1, clip.BYTES_PER_ELEMENT];
   const format = new Blob([
     Uint16Array.of(pcm, channels),
-    Uint32Array.of(SAMPLE_RATE, sampleBytes * SAMPLE_RATE),
+    Uint32Array.of(sampleRate, sampleBytes * sampleRate),
     Uint16Array.of(sampleBytes, 8 * sampleBytes),
   ]);
   const chunk = (name, body) => new Blob([name, Uint32Array.of(body.size), body]);

@@ -15,10 +15,11 @@ export function showBrief(campaign) {
   at("data-title").replaceChildren(task(campaign), h("span", {}, h("bdi", {}, campaign.title)));
   at("instructions").textContent = campaign.instructions;
   at("examples").replaceChildren();
-  const languageNames = new Intl.DisplayNames(language, { type: "language" });
+  at("examples-title").hidden = true;
+  const languageNames = Intl.DisplayNames && new Intl.DisplayNames(language, { type: "language" });
   showFacts("needed", {
     [t("Most wanted")]: mostWanted(campaign).join(", "),
-    [t("Languages")]: campaign.languages.map((code) => languageNames.of(code)).join(", "),
+    [t("Languages")]: campaign.languages.map((code) => languageNames?.of(code) ?? code).join(", "),
   });
   at("by-command").hidden = canCollect(campaign);
   at("command").textContent = `hydra-node data submit --campaign ${number} --file FILE`;
@@ -68,5 +69,7 @@ function mostWanted({ groups, wanted_groups: named }) {
 export async function showExamples({ number, has_examples: hasExamples }, isChosen) {
   if (!hasExamples || at("examples").hasChildNodes()) return;
   const examples = await getJson(`/data/campaigns/${number}/examples`);
-  if (isChosen()) at("examples").replaceChildren(...examples.map((cells) => listEntry(parsePreviews(cells))));
+  if (!isChosen()) return;
+  at("examples").replaceChildren(...examples.map((cells) => listEntry(parsePreviews(cells))));
+  at("examples-title").hidden = examples.length === 0;
 }

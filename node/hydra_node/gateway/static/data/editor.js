@@ -27,133 +27,133 @@ function bulkColumn(campaign) {
 
 /** The fields in which the visitor makes one item after another for the campaign that the `Form` has chosen. */
 export class Editor {
-  #form;
-  #campaign;
-  #groupFields = new Fields();
-  #itemFields = new Fields();
+  _form;
+  _campaign;
+  _groupFields = new Fields();
+  _itemFields = new Fields();
   /** @type {PromptQueue | undefined} */
-  #prompts;
-  #shownPrompt;
-  #isAdding = false;
+  _prompts;
+  _shownPrompt;
+  _isAdding = false;
 
   /** @param {Form} form */
   constructor(form) {
-    this.#form = form;
-    this.#campaign = form.campaign;
+    this._form = form;
+    this._campaign = form.campaign;
   }
 
   async mount() {
-    const campaign = this.#campaign;
+    const campaign = this._campaign;
     const bulk = bulkColumn(campaign);
-    if (campaign.has_prompts) this.#prompts = new PromptQueue(campaign, this.#form.draftKey());
-    if (!bulk) this.#itemFields = Fields.of(columnsAsked(campaign, "each"));
-    this.#groupFields = Fields.of(columnsAsked(campaign, "once"), this.#groups());
-    at("group-fields").replaceChildren(...this.#groupFields.elements);
-    at("fields").replaceChildren(...(bulk ? this.#bulkControls(bulk) : this.#itemFields.elements));
+    if (campaign.has_prompts) this._prompts = new PromptQueue(campaign, this._form.draftKey());
+    if (!bulk) this._itemFields = Fields.of(columnsAsked(campaign, "each"));
+    this._groupFields = Fields.of(columnsAsked(campaign, "once"), this._groups());
+    at("group-fields").replaceChildren(...this._groupFields.elements);
+    at("fields").replaceChildren(...(bulk ? this._bulkControls(bulk) : this._itemFields.elements));
     at("prompt").replaceChildren();
     at("add").hidden = Boolean(bulk);
     at("skip").hidden = !campaign.has_prompts;
-    const isAnswered = localStorage.getItem(this.#groupsKey) !== null;
-    this.showGroups(!isAnswered && this.#groupFields.elements.length > 0);
-    this.#showPrompt();
-    await this.#prompts?.load();
-    if (this.#form.editor === this) this.#showPrompt();
+    const isAnswered = localStorage.getItem(this._groupsKey) !== null;
+    this.showGroups(!isAnswered && this._groupFields.elements.length > 0);
+    this._showPrompt();
+    await this._prompts?.load();
+    if (this._form.editor === this) this._showPrompt();
   }
 
   /** Release the microphone. */
   close() {
-    this.#itemFields.clear();
+    this._itemFields.clear();
   }
 
-  get #groupsKey() {
-    return `groups ${this.#form.draftKey(this.#campaign)}`;
+  get _groupsKey() {
+    return `groups ${this._form.draftKey(this._campaign)}`;
   }
 
   /** @returns {Map<string, any>} */
-  #groups() {
-    return new Map(JSON.parse(localStorage.getItem(this.#groupsKey)));
+  _groups() {
+    return new Map(JSON.parse(localStorage.getItem(this._groupsKey)));
   }
 
   /** Store what the visitor has said about themselves, which is added to each later item, and go on to the items. */
   saveGroups() {
-    localStorage.setItem(this.#groupsKey, JSON.stringify([...this.#groupFields.read()]));
+    localStorage.setItem(this._groupsKey, JSON.stringify([...this._groupFields.read()]));
     this.showGroups(false);
   }
 
   /** Show either the fields of the group columns, or their values and the next item. */
   showGroups(isAsking) {
-    const columns = columnsAsked(this.#campaign, "once");
+    const columns = columnsAsked(this._campaign, "once");
     at("ask-groups").hidden = !isAsking;
     at("next-item").hidden = isAsking;
     at("saved-groups").hidden = columns.length === 0;
     if (isAsking) return;
-    const cells = previewItem(columns, { cells: this.#groups() });
+    const cells = previewItem(columns, { cells: this._groups() });
     showText("group-values", cells.map(({ name, text }) => `${name}: ${text}`).join(", ") || t("No details given"));
   }
 
   /** Add what the fields hold to the draft, and go on to the next prompt. If storing it fails, the fields keep it. */
   async add() {
-    if (this.#isAdding) return; // a second tap would add it again
-    const [cells, prompt] = [this.#itemFields.read(), this.#prompts?.current];
+    if (this._isAdding) return; // a second tap would add it again
+    const [cells, prompt] = [this._itemFields.read(), this._prompts?.current];
     if ([...cells.values()].every((value) => value === null)) throw new Error(t("Fill in the fields first."));
-    this.#isAdding = true;
-    await this.#append(cells, prompt).finally(() => {
-      this.#isAdding = false;
+    this._isAdding = true;
+    await this._append(cells, prompt).finally(() => {
+      this._isAdding = false;
     });
-    this.#prompts?.pass(prompt);
-    await this.#showNext();
+    this._prompts?.pass(prompt);
+    await this._showNext();
   }
 
   async skip() {
-    this.#prompts.skip();
-    await this.#showNext();
+    this._prompts.skip();
+    await this._showNext();
   }
 
   /** The next poll fetches prompts in advance, so only a visitor who has none left waits for the gateway. */
-  async #showNext() {
-    this.#itemFields.clear();
-    if (this.#form.editor !== this) return;
-    this.#showPrompt();
-    if (!this.#prompts?.current) await this.refresh();
+  async _showNext() {
+    this._itemFields.clear();
+    if (this._form.editor !== this) return;
+    this._showPrompt();
+    if (!this._prompts?.current) await this.refresh();
   }
 
   /** Fetch prompts if few are left, and show the current one. */
   async refresh() {
-    await this.#prompts?.fill(visitorQuery(this.#campaign.number));
-    if (this.#form.editor === this) this.#showPrompt();
+    await this._prompts?.fill(visitorQuery(this._campaign.number));
+    if (this._form.editor === this) this._showPrompt();
   }
 
-  #showPrompt() {
-    const prompt = this.#prompts?.current;
-    const isLacking = Boolean(this.#prompts) && !prompt;
-    const reason = this.#prompts?.isExhausted ? t("You have answered or skipped everything.") : t("Preparing …");
+  _showPrompt() {
+    const prompt = this._prompts?.current;
+    const isLacking = Boolean(this._prompts) && !prompt;
+    const reason = this._prompts?.isExhausted ? t("You have answered or skipped everything.") : t("Preparing …");
     showText("no-prompt", isLacking ? reason : "");
     at("answer").hidden = isLacking;
-    if (prompt !== this.#shownPrompt) at("prompt").replaceChildren(...showCells(prompt?.cells ?? []));
-    this.#shownPrompt = prompt;
+    if (prompt !== this._shownPrompt) at("prompt").replaceChildren(...showCells(prompt?.cells ?? []));
+    this._shownPrompt = prompt;
   }
 
-  #append(cells, prompt) {
-    return this.#form.append(new Map([...this.#groups(), ...cells]), prompt);
+  _append(cells, prompt) {
+    return this._form.append(new Map([...this._groups(), ...cells]), prompt);
   }
 
-  #bulkControls(column) {
-    const names = classColumn(this.#campaign)?.names;
+  _bulkControls(column) {
+    const names = classColumn(this._campaign)?.names;
     // Nothing is chosen at first, because people tend to accept a default.
     const choices = names && h("select", { id: "label" }, h("option", { value: "" }), options(names, -1));
     const menu = choices ? h("label", {}, t("Label of what you add next"), choices) : "";
     if (column.kind === "image") {
       const convert = (file) => decodePhoto(file, column.shape);
-      const addPhotos = async (files) => (await this.#addMany(column, this.#labelCells(), files, convert)).message;
+      const addPhotos = async (files) => (await this._addMany(column, this._labelCells(), files, convert)).message;
       return [menu, photoPickers(addPhotos, true)];
     }
     const texts = h("textarea", { rows: 3, dir: "auto" });
     const addTexts = reporting("add-status", async () => {
-      const shared = this.#labelCells();
+      const shared = this._labelCells();
       const lines = texts.value.split("\n").map((line) => line.trim());
       // Storing takes a while. A second tap must not add these again, and what is typed meanwhile must stay.
       texts.value = "";
-      const { refused, message } = await this.#addMany(column, shared, lines.filter(Boolean), (line) => line);
+      const { refused, message } = await this._addMany(column, shared, lines.filter(Boolean), (line) => line);
       if (refused.length > 0) texts.value = [...refused, texts.value].join("\n");
       return message;
     });
@@ -162,8 +162,8 @@ export class Editor {
   }
 
   /** Return the cell with the chosen label in a list, which is empty if the campaign has no labels. */
-  #labelCells() {
-    const label = classColumn(this.#campaign);
+  _labelCells() {
+    const label = classColumn(this._campaign);
     if (label && field("label").value === "") throw new Error(t("Choose a label first."));
     return label ? [[label.name, label.names[field("label").value]]] : [];
   }
@@ -172,16 +172,16 @@ export class Editor {
    * Add what `convert` makes of each source, with the `shared` cells.
    * Return the sources that were refused, and a message that says why.
    */
-  async #addMany(column, shared, sources, convert) {
+  async _addMany(column, shared, sources, convert) {
     const refused = [];
     const errors = new Set();
     showText("add-status", t("Preparing …"));
     for (const source of sources) {
       try {
         const value = await convert(source);
-        if (this.#form.editor !== this) break; // the visitor chose another campaign meanwhile
+        if (this._form.editor !== this) break; // the visitor chose another campaign meanwhile
         checkCell(column, value);
-        await this.#append([...shared, [column.name, value]]);
+        await this._append([...shared, [column.name, value]]);
       } catch (error) {
         refused.push(source);
         errors.add(error.message);

@@ -29,11 +29,11 @@ export class Form {
   editor;
   /** The conditions on which the visitor may submit to it, as last shown. */
   admission = {};
-  #campaigns = [];
-  #invitedTo;
+  _campaigns = [];
+  _invitedTo;
   /** The campaign's progress when the admission was fetched. */
-  #admittedAt;
-  #lastId = 0;
+  _admittedAt;
+  _lastId = 0;
 
   /** The items of the chosen campaign's draft. */
   get items() {
@@ -42,7 +42,7 @@ export class Form {
 
   /** Whether the form is shown, and takes items. */
   get isCollecting() {
-    const isOpen = this.#campaigns.some((each) => each.number === this.campaign?.number);
+    const isOpen = this._campaigns.some((each) => each.number === this.campaign?.number);
     return Boolean(isOpen && this.editor && this.admission.room) && currentPerson()?.state !== "removed";
   }
 
@@ -53,7 +53,7 @@ export class Form {
 
   /** Take an invitation from the address bar, if there is one, and choose its campaign once that is offered. */
   followLink() {
-    this.#invitedTo = rememberLink() ?? this.#invitedTo;
+    this._invitedTo = rememberLink() ?? this._invitedTo;
   }
 
   /** Go on without the chosen campaign's invitation. */
@@ -70,12 +70,12 @@ export class Form {
 
   /** Return whether an item's campaign is open. */
   isOpen({ draft, account }) {
-    return this.#campaigns.some((each) => this.draftKey(each, account) === draft);
+    return this._campaigns.some((each) => this.draftKey(each, account) === draft);
   }
 
   /** Return the position in the menu of the campaign that a draft belongs to, or -1 if it has closed. */
   indexOf(draftKey) {
-    return this.#campaigns.findIndex((each) => this.draftKey(each) === draftKey);
+    return this._campaigns.findIndex((each) => this.draftKey(each) === draftKey);
   }
 
   /** Take the gateway's latest list of open campaigns, fill the menu with it, and choose a campaign if necessary. */
@@ -83,41 +83,41 @@ export class Form {
     if (at("data-form").inert) return; // the campaign must not change under a submission that is being sent
     campaigns.sort((a, b) => Number(canCollect(b)) - Number(canCollect(a)));
     this.chain = chain;
-    this.#campaigns = campaigns;
+    this._campaigns = campaigns;
     const none = t("No campaign is collecting data right now. New work appears here by itself.");
     at("data-note").textContent = campaigns.length ? "" : none;
     at("data").hidden = !campaigns.length;
-    this.#fillMenu();
-    const invited = campaigns.findIndex((each) => each.number === this.#invitedTo);
+    this._fillMenu();
+    const invited = campaigns.findIndex((each) => each.number === this._invitedTo);
     if (invited >= 0) {
       field("campaign").value = String(invited);
-      this.#invitedTo = undefined;
+      this._invitedTo = undefined;
     }
     const selected = campaigns[Number(field("campaign").value)];
     const isAnother = selected && (!this.campaign || this.draftKey(selected) !== this.draftKey());
     if (isAnother) await this.choose();
-    else this.#showCount();
+    else this._showCount();
   }
 
-  #fillMenu() {
+  _fillMenu() {
     const menu = at("campaign");
-    menu.hidden = this.#campaigns.length < 2;
+    menu.hidden = this._campaigns.length < 2;
     // Replacing the options would close a menu that the visitor has opened.
-    const numbers = this.#campaigns.map((each) => each.number);
+    const numbers = this._campaigns.map((each) => each.number);
     if (numbers.join() === menu.dataset.numbers) return;
     menu.dataset.numbers = numbers.join();
-    const titles = this.#campaigns.map((each) => each.title);
+    const titles = this._campaigns.map((each) => each.title);
     menu.replaceChildren(...options(titles, numbers.indexOf(this.chosenNumber)));
   }
 
   /** Show the campaign that the menu selects, with its draft. */
   async choose() {
-    const campaign = this.#campaigns[Number(field("campaign").value)];
+    const campaign = this._campaigns[Number(field("campaign").value)];
     const admission = isHosted && (await get(`admission ${this.draftKey(campaign)}`));
     this.campaign = campaign;
     localStorage.setItem(CHOSEN, campaign.number);
     this.admission = admission || {};
-    this.#admittedAt = undefined;
+    this._admittedAt = undefined;
     showBrief(campaign);
     if (isHosted) showAdmission(campaign.number, this.admission);
     this.editor?.close();
@@ -128,44 +128,44 @@ export class Form {
 
   /** Store a new item in the draft. Throws if there is no room for it, or if it cannot be stored. */
   async append(cells, prompt) {
-    const most = this.#mostItems();
+    const most = this._mostItems();
     if (this.items.length >= most) {
       if (isHosted) throw new Error(t("This campaign has no room for more from you. Thank you."));
       throw new Error(t("A submission has at most {most} items.", { most }));
     }
-    this.#lastId = Math.max(this.#lastId + 1, 1000 * Date.now());
+    this._lastId = Math.max(this._lastId + 1, 1000 * Date.now());
     const place = { campaign: this.campaign, account: currentAccount, draft: this.draftKey(), stage: Stage.DRAFT };
-    await unsent.save([{ id: this.#lastId, cells, prompt, ...place }]);
+    await unsent.save([{ id: this._lastId, cells, prompt, ...place }]);
   }
 
   /** Show the latest state of the chosen campaign, and ask for the visitor's room if that is `isDue` or has changed. */
   async refresh(isDue) {
-    const latest = this.#campaigns.find((each) => each.number === this.campaign?.number);
+    const latest = this._campaigns.find((each) => each.number === this.campaign?.number);
     if (!latest) return;
     const isChosen = () => latest.number === this.campaign.number; // the visitor may choose another meanwhile
     showNews(latest, this.chain.currency);
-    if (isDue || latest.items_submitted !== this.#admittedAt) {
+    if (isDue || latest.items_submitted !== this._admittedAt) {
       const admission = await fetchAdmission(latest.number);
       if (!isChosen()) return;
-      this.#admittedAt = latest.items_submitted;
-      await this.#admit(admission);
+      this._admittedAt = latest.items_submitted;
+      await this._admit(admission);
     }
     if (this.admission.room) await this.editor?.refresh();
     await showExamples(latest, isChosen);
   }
 
-  async #admit(admission) {
+  async _admit(admission) {
     // Consent was to the earlier guarantee, and a tap may already be on its way.
     const hasLostCover = admission.unchecked < Math.min(this.items.length, this.admission.unchecked);
     if (hasLostCover && !isHosted) field("consent").checked = false;
     this.admission = admission;
     showAdmission(this.campaign.number, admission);
-    this.#showCount();
+    this._showCount();
     if (isHosted) await set(`admission ${this.draftKey()}`, admission);
   }
 
   /** Return how many items the draft may have. A host's page splits them into several submissions. */
-  #mostItems() {
+  _mostItems() {
     if (!isHosted) return Math.min(this.campaign.max_items, this.admission.room ?? Infinity);
     const submitted = unsent.all.filter((item) => item.draft === this.draftKey() && item.stage !== Stage.DRAFT);
     return Math.max(0, (this.admission.total_room ?? 0) - submitted.length);
@@ -173,14 +173,14 @@ export class Form {
 
   /** Draw the items of the draft, and their count. */
   showItems() {
-    at("items").replaceChildren(...this.items.map((item, index) => this.#entry(item, index)));
-    this.#showCount();
+    at("items").replaceChildren(...this.items.map((item, index) => this._entry(item, index)));
+    this._showCount();
   }
 
-  #showCount() {
+  _showCount() {
     showUnsent(this);
     if (!this.campaign) return;
-    const [count, least, most] = [this.items.length, this.admission.min_items ?? 1, this.#mostItems()];
+    const [count, least, most] = [this.items.length, this.admission.min_items ?? 1, this._mostItems()];
     at("count").textContent =
       count < least
         ? t("{count} added. Add {more} more to submit.", { count, more: least - count })
@@ -192,17 +192,17 @@ export class Form {
     field("submit").disabled = count < least || (count > most && !isHosted);
   }
 
-  #entry(item, index) {
+  _entry(item, index) {
     const number = index + 1;
     const label = classColumn(this.campaign);
     const others = columnsAsked(this.campaign, "each").filter((column) => column !== label);
     const click = reporting("add-status", () => unsent.remove([item]));
     const name = t("Remove item {number}", { number });
     const remove = h("button", { type: "button", class: "remove", "aria-label": name, click }, "×");
-    return listEntry(previewItem(others, item), label && this.#labelMenu(label, item, number), remove);
+    return listEntry(previewItem(others, item), label && this._labelMenu(label, item, number), remove);
   }
 
-  #labelMenu({ name, names }, item, number) {
+  _labelMenu({ name, names }, item, number) {
     const change = reporting("add-status", ({ target }) => {
       item.cells.set(name, names[target.value]);
       return unsent.save([item]);

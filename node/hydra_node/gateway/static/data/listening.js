@@ -18,27 +18,27 @@ const REASONS = {
 
 /** The section for listeners. It stays with the visitor's campaign after that has closed. */
 export class Listening {
-  #form;
+  _form;
 
   /** @param {Form} form */
   constructor(form) {
-    this.#form = form;
+    this._form = form;
   }
 
   mount() {
-    const next = reporting("listen-status", () => this.#next());
+    const next = reporting("listen-status", () => this._next());
     at("listen").addEventListener("click", next);
   }
 
-  #ask(action, more = {}) {
-    return postJson("/listening", { action, campaign: this.#form.chosenNumber, ...more });
+  _ask(action, more = {}) {
+    return postJson("/listening", { action, campaign: this._form.chosenNumber, ...more });
   }
 
   /** Show whether the person may listen, and which of their recordings were dropped. */
   async refresh() {
-    const hasNoAudio = this.#form.campaign?.columns.every(({ kind }) => kind !== "audio");
-    if (hasNoAudio || !this.#form.chosenNumber) return;
-    const { may_listen: mayListen, dropped } = await this.#ask("status");
+    const hasNoAudio = this._form.campaign?.columns.every(({ kind }) => kind !== "audio");
+    if (hasNoAudio || !this._form.chosenNumber) return;
+    const { may_listen: mayListen, dropped } = await this._ask("status");
     const submitted = new Map((await records.all()).map((each) => [each.commitment, each.items]));
     const entries = dropped.map(({ commitment, item, reason }) => {
       const why = h("div", { class: "verdict bad" }, REASONS[reason]);
@@ -50,25 +50,25 @@ export class Listening {
   }
 
   /** Show the next clip, after sending the `vote` on the current one, if there is one. */
-  async #next(vote) {
+  async _next(vote) {
     stopPlaying();
     at("clip").replaceChildren();
     at("listen").hidden = true;
     try {
-      if (vote) await this.#ask("vote", vote);
-      const { ticket, cells } = await this.#ask("listen");
+      if (vote) await this._ask("vote", vote);
+      const { ticket, cells } = await this._ask("listen");
       if (!ticket) return t("No recording needs your ear right now. Try again later.");
-      at("clip").replaceChildren(...showCells(parsePreviews(cells)), this.#choices(ticket));
+      at("clip").replaceChildren(...showCells(parsePreviews(cells)), this._choices(ticket));
       return "";
     } finally {
       at("listen").hidden = at("clip").hasChildNodes();
     }
   }
 
-  #choices(ticket) {
+  _choices(ticket) {
     const verdicts = { keep: t("It is right"), ...REASONS, skip: t("I cannot tell") };
     const buttons = Object.entries(verdicts).map(([verdict, text]) => {
-      const click = reporting("listen-status", () => this.#next({ ticket, verdict }));
+      const click = reporting("listen-status", () => this._next({ ticket, verdict }));
       return h("button", { type: "button", class: "secondary", click }, text);
     });
     return h("div", { class: "row" }, buttons);

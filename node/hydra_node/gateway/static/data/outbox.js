@@ -14,7 +14,7 @@ import { Stage } from "./unsent.js";
 
 /** @import { Form } from "./form.js" */
 
-const REFUSALS = [400, 413]; // the same upload would be refused again
+const REFUSALS = [400, 413]; // the same upload would be refused again, even in the smallest parts
 
 /**
  * Find the drafts that have queued items for an open campaign, and return the first such item of each.

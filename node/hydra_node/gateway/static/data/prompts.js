@@ -24,70 +24,71 @@ function indicesOf(items) {
  * The prompts, such as sentences to read, that the page has fetched for a campaign and the visitor has yet to answer.
  */
 export class PromptQueue {
-  #campaign;
-  #draftKey;
+  _campaign;
+  _draftKey;
   /** @type {import("./items.js").Prompt[]} */
-  #waiting = [];
+  _waiting = [];
   /** Not stored, so that a later visit offers them again. */
-  #skipped = [];
-  #fetching;
+  _skipped = [];
+  _fetching;
   /** How many prompts the page knew when the gateway had no others. Only a removed item can change its answer. */
-  #exhaustedAt;
+  _exhaustedAt;
 
   constructor(campaign, draftKey) {
-    this.#campaign = campaign;
-    this.#draftKey = draftKey;
+    this._campaign = campaign;
+    this._draftKey = draftKey;
   }
 
   get current() {
-    return this.#waiting[0];
+    return this._waiting[0];
   }
 
   /** Whether the gateway has no prompt left for this visitor. */
   get isExhausted() {
-    return this.#exhaustedAt !== undefined;
+    return this._exhaustedAt !== undefined;
   }
 
   /** Take up the prompts that an earlier visit has stored and not answered. */
   async load() {
-    const [stored = [], passed] = [await get(`prompts ${this.#draftKey}`), await this.#passed()];
-    this.#waiting = stored.filter(({ index }) => !passed.has(index));
+    const [stored = [], passed] = [await get(`prompts ${this._draftKey}`), await this._passed()];
+    this._waiting = stored.filter(({ index }) => !passed.has(index));
   }
 
   /** Go on from a prompt that has been answered or skipped. */
   pass(prompt) {
-    this.#waiting = this.#waiting.filter((each) => each !== prompt);
+    this._waiting = this._waiting.filter((each) => each !== prompt);
   }
 
   skip() {
-    this.#skipped.push(this.#waiting.shift().index);
+    this._skipped.push(this._waiting.shift().index);
   }
 
   /** Fetch further prompts if few are waiting. The current one never changes: the visitor may be answering it. */
   async fill(visitor) {
-    const isHeavy = columnsAsked(this.#campaign, "never").some(({ kind }) => ["image", "audio"].includes(kind));
+    const isHeavy = columnsAsked(this._campaign, "never").some(({ kind }) => ["image", "audio"].includes(kind));
     const count = isHosted && !isHeavy ? MAX_PROMPTS : FEW_PROMPTS;
-    if (this.#waiting.length > (isHosted ? count / 2 : 0)) return;
-    this.#fetching ??= this.#fetch(visitor, count).finally(() => {
-      this.#fetching = undefined;
-    });
-    await this.#fetching;
+    if (this._waiting.length > (isHosted ? count / 2 : 0)) return;
+    if (!this._fetching)
+      this._fetching = this._fetch(visitor, count).finally(() => {
+        this._fetching = undefined;
+      });
+    await this._fetching;
   }
 
-  async #passed() {
-    const own = [...this.#waiting.map(({ index }) => index), ...this.#skipped];
-    const answered = indicesOf(unsent.all.filter((item) => item.draft === this.#draftKey));
-    return new Set([...((await get(sentKey(this.#draftKey))) ?? []), ...own, ...answered]);
+  async _passed() {
+    const own = [...this._waiting.map(({ index }) => index), ...this._skipped];
+    const answered = indicesOf(unsent.all.filter((item) => item.draft === this._draftKey));
+    return new Set([...((await get(sentKey(this._draftKey))) ?? []), ...own, ...answered]);
   }
 
-  async #fetch(visitor, count) {
-    const passed = await this.#passed();
-    if (passed.size === this.#exhaustedAt) return;
-    const url = `/data/campaigns/${this.#campaign.number}/prompts?count=${count}&${visitor}`;
+  async _fetch(visitor, count) {
+    const passed = await this._passed();
+    if (passed.size === this._exhaustedAt) return;
+    const url = `/data/campaigns/${this._campaign.number}/prompts?count=${count}&${visitor}`;
     const found = await postJson(url, [...passed].slice(-MAX_PASSED));
     if (found === null) return; // the gateway is still downloading them
-    this.#waiting.push(...found.map((prompt) => ({ ...prompt, cells: parsePreviews(prompt.cells) })));
-    this.#exhaustedAt = found.length < count ? passed.size + found.length : undefined;
-    if (isHosted) await set(`prompts ${this.#draftKey}`, this.#waiting);
+    this._waiting.push(...found.map((prompt) => ({ ...prompt, cells: parsePreviews(prompt.cells) })));
+    this._exhaustedAt = found.length < count ? passed.size + found.length : undefined;
+    if (isHosted) await set(`prompts ${this._draftKey}`, this._waiting);
   }
 }

@@ -1,16 +1,27 @@
 // The field that records a clip, plays it back and records it again.
 
 import { filePicker, h, reporting, showText } from "../dom.js";
+import { isHosted } from "../site.js";
 import { t } from "../words.js";
 import { decodeClip, playButton, SAMPLE_RATE, stopPlaying, tooLong, warningAbout } from "./audio.js";
+import { WavRecorder } from "./wav_recorder.js";
 
 // The filters for calls remove parts of speech, and a model should learn from the room as it is.
 const MICROPHONE = { audio: { echoCancellation: false, noiseSuppression: false } };
 const BITS_PER_SECOND = 128_000;
 const GRACE_SECONDS = 5; // for the pauses before and after speaking, which are trimmed
+const PICK_A_FILE = t("Record with your phone's own app, and pick the file here.");
+// Another browser has its own storage. A messenger's "Open in browser" would arrive there without the person's secret.
+const LEAVE_THE_MESSENGER = isHosted
+  ? t(
+      "If this page has opened inside a messenger, you can also copy your personal link above, and paste it into Chrome or Safari.",
+    )
+  : t(
+      "If this page has opened inside a messenger, you can also copy its link there, and paste it into Chrome or Safari.",
+    );
 
 /**
- * Return the form field for a column of audio. It records with the microphone or, without one, takes a file.
+ * Return the form field for a column of audio. It records with the microphone or, if it gets none, takes a file.
  * @returns {import("./fields.js").Field}
  */
 export function audioField({ shape: [maxSamples] }) {
@@ -26,6 +37,14 @@ export function audioField({ shape: [maxSamples] }) {
     clip = await decodeClip(file, maxSamples);
     showClip();
   });
+
+  const advice = h("p", { class: "quiet", role: "status" });
+
+  /** A messenger's browser has the microphone's API but refuses it, so the picker may be needed only after a try. */
+  function showObstacle(obstacle) {
+    advice.textContent = obstacle;
+    picker.hidden = !obstacle;
+  }
 
   function showClip() {
     button.textContent = clip ? t("Record again") : t("Record");
@@ -48,8 +67,12 @@ export function audioField({ shape: [maxSamples] }) {
     button.textContent = t("Preparing …");
     try {
       const file = await record(maxSamples, take.stop.signal, showRecording);
+      showObstacle("");
       const recorded = file && !take.isDiscarded && (await decodeClip(file, maxSamples));
       if (recorded && !take.isDiscarded) clip = recorded;
+    } catch (error) {
+      if (error.remedy) showObstacle(error.remedy);
+      throw error;
     } finally {
       take = null;
       showClip();
@@ -58,9 +81,10 @@ export function audioField({ shape: [maxSamples] }) {
 
   showClip();
   const obstacle = whyNoMicrophone();
-  const controls = h("div", { class: "row" }, obstacle ? picker : button, playback);
+  showObstacle(obstacle);
+  const controls = h("div", { class: "row" }, !obstacle && button, picker, playback);
   return {
-    element: h("div", {}, obstacle && h("p", { class: "quiet" }, obstacle), controls, warning),
+    element: h("div", {}, advice, controls, warning),
     read() {
       if (take) throw new Error(t("Stop the recording first."));
       return clip;
@@ -76,9 +100,8 @@ export function audioField({ shape: [maxSamples] }) {
 }
 
 function whyNoMicrophone() {
-  const remedy = t("Record with your phone's own app, and pick the file here.");
-  if (!isSecureContext) return `${t("This page has no HTTPS, so browsers give it no microphone.")} ${remedy}`;
-  if (!(navigator.mediaDevices && globalThis.MediaRecorder)) return `${t("This browser cannot record.")} ${remedy}`;
+  if (!isSecureContext) return `${t("This page has no HTTPS, so browsers give it no microphone.")} ${PICK_A_FILE}`;
+  if (!navigator.mediaDevices) return `${t("This browser cannot record.")} ${PICK_A_FILE} ${LEAVE_THE_MESSENGER}`;
   return "";
 }
 
@@ -89,12 +112,14 @@ async function record(maxSamples, stop, onStart) {
       cause.name === "NotAllowedError"
         ? t("Allow the microphone for this page in the browser's settings, and try again.")
         : t("No microphone is available. Close other apps that use it, and try again.");
-    throw new Error(message, { cause });
+    throw Object.assign(new Error(message, { cause }), { remedy: `${PICK_A_FILE} ${LEAVE_THE_MESSENGER}` });
   });
+  let recorder;
   let timer;
   try {
     if (stop.aborted) return null;
-    const recorder = new MediaRecorder(stream, { audioBitsPerSecond: BITS_PER_SECOND });
+    const Recorder = globalThis.MediaRecorder ?? WavRecorder;
+    recorder = new Recorder(stream, { audioBitsPerSecond: BITS_PER_SECOND });
     return await new Promise((resolve, reject) => {
       const interrupt = () => reject(new Error(t("The recording was interrupted. Record it again.")));
       recorder.onstart = onStart;
@@ -109,5 +134,6 @@ async function record(maxSamples, stop, onStart) {
     clearTimeout(timer);
     // While a page holds the microphone, an iPhone plays through its earpiece.
     for (const track of stream.getTracks()) track.stop();
+    if (recorder instanceof WavRecorder) await recorder.close();
   }
 }

@@ -2,7 +2,7 @@
 // has them, so no failure loses any.
 
 import { askVisitor, at, field, h, showText } from "../dom.js";
-import { post } from "../request.js";
+import { post, postInParts } from "../request.js";
 import { pageAccount, signCommit, signRedemption } from "../wallet.js";
 import { t, translateMessage } from "../words.js";
 import { linkKey, requireAsShown } from "./admission.js";
@@ -83,11 +83,11 @@ export function describeSubmission(items, receipt) {
  * they submit it anyway, this throws an error with `isHeldBack`.
  */
 export async function upload(items, query, person) {
-  const body = await encode(items[0].campaign, items).arrayBuffer();
-  const answer = await post("/data/submissions", query, body, person);
+  const body = await new Response(encode(items[0].campaign, items)).arrayBuffer();
+  const answer = await postInParts("/data/submissions", query, body, person);
   if (!answer.personal_data) return answer;
   const choice = await askAboutPersonalData(answer.personal_data);
-  if (choice === "keep") return post("/data/submissions", { ...query, keep_personal_data: true }, body, person);
+  if (choice === "keep") return postInParts("/data/submissions", { ...query, keep_personal_data: true }, body, person);
   const heldBack = (message) => Object.assign(new Error(message), { isHeldBack: true });
   if (!choice) throw heldBack(t("Nothing was submitted."));
   await unsent.remove(answer.personal_data.map(({ index }) => items[index]));

@@ -14,26 +14,26 @@ export class DownloadError extends Error {
 
 /** Reads parts, which are named by their SHA-256, from the cache or else from the gateway. */
 export class Files {
-  #store = createStore("hydra-engine", "files");
-  #loadedBytes = 0;
-  #fetchedBytes = 0;
-  #base;
-  #onProgress;
-  #headers;
+  _store = createStore("hydra-engine", "files");
+  _loadedBytes = 0;
+  _fetchedBytes = 0;
+  _base;
+  _onProgress;
+  _headers;
 
   /** The arguments are those of `loadEngine`. */
   constructor(base, onProgress, headers) {
-    this.#base = base;
-    this.#onProgress = onProgress;
-    this.#headers = headers;
+    this._base = base;
+    this._onProgress = onProgress;
+    this._headers = headers;
   }
 
   /** Return the uncompressed content of a part. Rejects with a DownloadError. */
   async read(part) {
-    const stored = await cached(() => get(part.name, this.#store));
-    const bytes = (await isIntact(part, stored)) ? stored : await this.#fetch(part);
-    this.#loadedBytes += part.size;
-    this.#onProgress(this.#loadedBytes, this.#fetchedBytes);
+    const stored = await cached(() => get(part.name, this._store));
+    const bytes = (await isIntact(part, stored)) ? stored : await this._fetch(part);
+    this._loadedBytes += part.size;
+    this._onProgress(this._loadedBytes, this._fetchedBytes);
     return part.is_gzip ? gunzip(bytes) : bytes;
   }
 
@@ -49,19 +49,19 @@ export class Files {
   async keepOnly(parts) {
     const wanted = new Set(parts.map((part) => part.name));
     await cached(async () => {
-      const unwanted = (await keys(this.#store)).filter((name) => !wanted.has(name));
-      await delMany(unwanted, this.#store);
+      const unwanted = (await keys(this._store)).filter((name) => !wanted.has(name));
+      await delMany(unwanted, this._store);
     });
   }
 
-  async #fetch(part) {
-    const bytes = await download(this.#base + part.name, "no-store", this.#headers); // IndexedDB already keeps a copy
-    this.#fetchedBytes += bytes.length;
+  async _fetch(part) {
+    const bytes = await download(this._base + part.name, "no-store", this._headers); // IndexedDB already keeps a copy
+    this._fetchedBytes += bytes.length;
     if (!(await isIntact(part, bytes))) {
-      this.#onProgress(this.#loadedBytes, this.#fetchedBytes); // it still counts towards a data limit
+      this._onProgress(this._loadedBytes, this._fetchedBytes); // it still counts towards a data limit
       throw new DownloadError(t("A model file arrived damaged. Try again."));
     }
-    await cached(() => set(part.name, bytes, this.#store));
+    await cached(() => set(part.name, bytes, this._store));
     return bytes;
   }
 }

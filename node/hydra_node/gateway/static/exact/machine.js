@@ -12,9 +12,9 @@ const PAGE_BYTES = 65_536;
  * Create it with `start`.
  */
 export class Machine {
-  #memory;
-  #takePart;
-  #helpers;
+  _memory;
+  _takePart;
+  _helpers;
 
   /**
    * Allocate the memory, and start as many threads as the browser allows.
@@ -45,18 +45,18 @@ export class Machine {
   }
 
   constructor(memory, takePart, helpers) {
-    this.#memory = memory;
-    this.#takePart = takePart;
-    this.#helpers = helpers;
+    this._memory = memory;
+    this._takePart = takePart;
+    this._helpers = helpers;
   }
 
   get threads() {
-    return 1 + this.#helpers.length;
+    return 1 + this._helpers.length;
   }
 
   /** Return a view of a span of the memory. */
   bytes({ address, size }) {
-    return new Uint8Array(this.#memory.buffer, address, size);
+    return new Uint8Array(this._memory.buffer, address, size);
   }
 
   /** Fill the memory with an image, whose parts come from `files`. */
@@ -75,15 +75,15 @@ export class Machine {
   /** Run a routine. It adds its results to the spans `outputs`, so they are cleared first. */
   async run(routine, outputs) {
     for (const span of [routine.counters, ...outputs]) this.bytes(span).fill(0);
-    const helping = this.#helpers.map((helper) => ask(helper, routine));
-    const takePart = async () => this.#takePart(routine);
+    const helping = this._helpers.map((helper) => ask(helper, routine));
+    const takePart = async () => this._takePart(routine);
     // A late helper finds no work left. But if the next run had cleared the counters, it would run this code again.
     await Promise.all([...helping, takePart()]);
   }
 
   /** End the other threads, which would keep the memory alive. */
   stop() {
-    for (const helper of this.#helpers) helper.terminate();
+    for (const helper of this._helpers) helper.terminate();
   }
 }
 
