@@ -217,14 +217,17 @@ async def _directories_of_links(attack: _Attack) -> None:
     # Many partitions lead through the same blocks.
     shared = attack.directory(full(range(16, 24)))
     await attack.send(attack.job(attack.dataset(*(attack.directory([shared], size) for size in range(100)))))
-    await attack.send(attack.job(attack.dataset(attack.directory(full(range(24, 72))))), "too many blocks or links")
+    # The room that a DAG has for a campaign's 15,000 submissions also holds about 75 such directories.
+    await attack.send(attack.job(attack.dataset(attack.directory(full(range(24, 120))))), "too many blocks or links")
 
 
 @_case("job: tiny blocks, each counted as 8 KiB")
 async def _tiny_blocks(attack: _Attack) -> None:
-    for numbers, refusal in ((range(2000), ""), (range(2000, 2000 + unixfs.MAX_LINKS), "too many blocks or links")):
+    # A DAG has room for about 16,000 tiny blocks.
+    for numbers, refusal in ((range(2000), ""), (range(2000, 22_000), "too many blocks or links")):
         leaves = [attack.put(Multicodec.RAW, b"%d" % number) for number in numbers]
-        await attack.send(attack.job(attack.dataset(attack.directory(leaves))), refusal, size=8192 * len(leaves))
+        folders = [attack.directory(leaves[start : start + 4000]) for start in range(0, len(leaves), 4000)]
+        await attack.send(attack.job(attack.dataset(attack.directory(folders))), refusal, size=8192 * len(leaves))
 
 
 @_case("store: garbage collection over pinned links")

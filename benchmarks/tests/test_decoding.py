@@ -1,12 +1,22 @@
-"""The meter of the decoding benchmark sees every kind of stall, and nothing else."""
+"""The cases of the decoding benchmark reach their decoders, and its meter sees every kind of stall and nothing else."""
 
 import asyncio
 import re
 import time
 
+import pytest
+
+from benchmarks import decoding
 from benchmarks.support.decoding_cost import TICK_SECONDS, Meter
 
 WORK_SECONDS = 0.15
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", decoding.CASES)
+def test_each_case_is_accepted_or_refused_as_it_expects(name: str) -> None:
+    # A case asserts its own outcomes, which change when a limit of the product moves. Its times are not judged here.
+    assert decoding.measure(name, decoding.CASES[name], repeats=1)
 
 
 def compute(seconds: float) -> None:
