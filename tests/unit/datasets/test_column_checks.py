@@ -89,6 +89,12 @@ def test_the_answers_of_a_survey_are_its_inputs_after_at_most_one_question(read,
     assert len(found["label"]) == (ROWS - 2 if tool == "Qualtrics" else ROWS)
 
 
+@pytest.mark.parametrize("space", [" ", "\u00a0", "\u202f"])
+def test_numbers_with_spaces_between_their_thousands_are_no_categories(read, space):
+    prices = [f"1{space}200", "950", f"2{space}345{space}678,5"]
+    assert read({"price": prices} | ANSWERS, ".csv")["price"][:3] == [1200, 950, 2_345_678.5]
+
+
 def test_a_row_of_units_is_left_out_but_one_odd_value_is_refused(read):
     columns = {"height": ["cm", *NUMBERS[::2] * 2], "mass": ["kg", *NUMBERS[::3] * 3], "label": ["a", "b"]}
     assert read(columns, ".csv")["height"][:2] == [1, 3]

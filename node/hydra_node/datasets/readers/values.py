@@ -34,6 +34,7 @@ MISSING = NULLS | {"", "NA", "N/A", "n/a", "NaT", "None", "?"}
 MAX_NAME = 200
 _FORMULA_SIGNS = ("=", "+", "-", "@")
 _NUMBER = re.compile(r"[-+]?((\d++\.?\d*|\.\d+|(\d+|\d{1,3}(\.\d{3})+),\d+)(e[-+]?\d+)?|inf|infinity)", re.A | re.I)
+_SPACED_NUMBER = re.compile(r"[-+]?[1-9]\d{0,2}([ \u00a0\u2009\u202f]\d{3})+([.,]\d+)?", re.A)
 _SIGNS = str.maketrans("\u2212\uff0d\u066b\uff0e", "--..", "\u066c")
 """Other scripts' minus signs and decimal points. The Arabic thousands separator is dropped."""
 _MAX_FLOAT32 = float(np.finfo(np.float32).max)
@@ -82,9 +83,12 @@ def parse(text: str) -> tuple[str, float | None]:
     number.
 
     A number may have the digits of any script. Its normalized text has ASCII digits, so "১৮" and "18" are one name.
+    Spaces may separate its thousands.
     """
     name = unicode.normalize("NFC", without_stray_marks(text), portable=False)
     plain = name if name.isascii() else "".join(str(unicodedata.decimal(c, c)) for c in name.translate(_SIGNS))
+    if _SPACED_NUMBER.fullmatch(plain):
+        return name, float("".join(plain.split()).replace(",", "."))
     if not _NUMBER.fullmatch(plain):
         return name, None
     digits = plain.replace(".", "").replace(",", ".") if "," in plain else plain

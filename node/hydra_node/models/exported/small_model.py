@@ -47,6 +47,7 @@ def encode_numbers(cells: Any, column: dict[str, Any]) -> Any:
     If the training data had missing values in this column, a second feature marks them.
     """
     texts = ["nan" if text in column["gaps"] else text for text in to_texts(cells)]
+    texts = [re.sub(r"(?<=\d)\s(?=\d{3}(\D|$))", "_", text) for text in texts]  # `float` skips these separators
     like_thousands = [re.fullmatch(r"[-+]?[1-9]\d{0,2},\d{3}(\.\d*)?", text) for text in texts if "," in text]
     if like_thousands and all(like_thousands) and cells.attrs.get("sep") != ";":
         raise ValueError("a comma may separate thousands or decimals")

@@ -70,6 +70,7 @@ def assert_predicts(folder, rows, expected):
         (Column("x", "number", mean=1, missing=True), [" 2 ", "1,5", "1.000,5", "?", "NA", "", None, np.nan, 1]),
         (category(names=("007", "7", "NA", "é")), ["007", 7, 7.0, "NA", " e\u0301 ", None, "", "?"]),
         (category(names=("FALSE", "TRUE")), [True, False, "TRUE", "false", None]),
+        (Column("x", "number", scale=1e6), ["1 200", "-2\u00a0345\u00a0678,5", "12\u202f000.25", 950]),
         (DATE, ["10-Mar-24", "2024-03-25T14:30:00+02:00", date(2024, 1, 2), datetime(1960, 5, 1, 9), "NA", None]),
         (replace(DATE, date=DateOrder.DAY_FIRST), ["03/04/2024", "5/6/24"]),
         (category(names=("18", "n\u2019y", "x y")), ["১৮", "n'y", "\u200fn\u02bcy", "x\u00a0 y", "\u200b"]),
