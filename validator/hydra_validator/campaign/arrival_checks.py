@@ -17,9 +17,9 @@ from dataclasses import dataclass
 
 import msgspec
 
-from hydra_node.chain.database import open_database
 from hydra_node.protocol.campaigns.arrival_checks import CheckedSubmission
 from hydra_node.session.recovery import Cause, transient_cause
+from hydra_node.system.database import open_database
 from hydra_node.system.filesystem import private_directory
 from hydra_node.system.sandbox.process import SandboxFailedError
 from hydra_validator.campaign.sandboxed import SandboxedScoring, StoredSubmission
@@ -39,7 +39,6 @@ MAX_FAILURES = 3
 """How often a submission may crash the sandbox before it gets no provisional check."""
 _REPLY_BYTES = 2**20  # a response ends with the check that exceeds this
 _SCHEMA = """
-PRAGMA synchronous = NORMAL;
 CREATE TABLE IF NOT EXISTS checks (submission INTEGER PRIMARY KEY, cid TEXT NOT NULL, document BLOB NOT NULL);
 """
 
@@ -56,7 +55,7 @@ class CheckLog:
     def add(self, check: CheckedSubmission, cid: str) -> None:
         """Store the provisional score of a submission whose file has this `cid`, replacing any earlier one."""
         private_directory(self.path.parent)
-        with closing(open_database(self.path, _SCHEMA)) as database:
+        with closing(open_database(self.path, [_SCHEMA], is_cache=True)) as database:
             database.execute("REPLACE INTO checks VALUES (?, ?, ?)", (check.id, cid, msgspec.msgpack.encode(check)))
 
     def payloads(self) -> dict[int, str]:
@@ -66,7 +65,7 @@ class CheckLog:
         """
         if not self.path.exists():
             return {}
-        with closing(open_database(self.path, _SCHEMA)) as database:
+        with closing(open_database(self.path, [_SCHEMA], is_cache=True)) as database:
             return dict(database.execute("SELECT submission, cid FROM checks"))
 
     def read(self, submissions: Sequence[int]) -> list[CheckedSubmission]:
@@ -75,7 +74,7 @@ class CheckLog:
             return []
         found, size = [], 0
         query = "SELECT document FROM checks WHERE submission IN (SELECT value FROM json_each(?))"
-        with closing(open_database(self.path, _SCHEMA)) as database:
+        with closing(open_database(self.path, [_SCHEMA], is_cache=True)) as database:
             for (document,) in database.execute(query, (json.dumps(submissions),)):
                 found.append(msgspec.msgpack.decode(document, type=CheckedSubmission))
                 size += len(document)

@@ -14,8 +14,8 @@ from bisect import bisect_left
 from collections.abc import Callable
 from typing import NamedTuple
 
-from hydra_node.chain.database import transaction
 from hydra_node.errors import HydraError
+from hydra_node.system.database import transaction
 
 SCHEMA = "CREATE TABLE IF NOT EXISTS rollbacks (lost_hash TEXT PRIMARY KEY, kept_block INTEGER, noticed_at REAL);"
 

@@ -19,10 +19,10 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import Enum, auto
+from functools import partial
 from pathlib import Path
 
 from hydra_node.chain.bindings.base import ContractEvent
-from hydra_node.chain.database import is_corruption, open_database, transaction
 from hydra_node.chain.events import rollbacks
 from hydra_node.chain.events.archive import INDEXES, Archive
 from hydra_node.chain.events.index import EventIndex
@@ -30,6 +30,7 @@ from hydra_node.chain.events.logs import RECENT_BLOCKS, EventLog, LatestBlock, L
 from hydra_node.chain.rpc.schema import LOG_FIELDS
 from hydra_node.errors import HydraError
 from hydra_node.system import filesystem
+from hydra_node.system.database import is_corruption, open_database, transaction
 
 DEPTH = 64
 MAX_LOADED_EVENTS = 1_000
@@ -40,7 +41,6 @@ Once there are more, all of them are dropped from memory, and are read from the 
 _REMEMBERED_TIPS = 4
 _POLLED_DEPTHS = 4  # that the anchor falls behind before a poll spends requests on moving it
 _SCHEMA = """
-PRAGMA synchronous = NORMAL;
 CREATE TABLE IF NOT EXISTS logs (
     block INTEGER NOT NULL, position INTEGER NOT NULL, timestamp INTEGER NOT NULL, raw TEXT NOT NULL,
     PRIMARY KEY (block, position)
@@ -390,22 +390,24 @@ def _open(
     path: Path | None, first: int, *, is_damaged: bool = False
 ) -> tuple[sqlite3.Connection, sqlite3.Connection | None]:
     """Return a connection, and another for queries, since the first may wait for another process."""
-    schema = _SCHEMA.format(first=first) + INDEXES + rollbacks.SCHEMA
+    connect = partial(
+        open_database, migrations=[_SCHEMA.format(first=first) + INDEXES + rollbacks.SCHEMA], is_cache=True
+    )
     if path is None:
-        return open_database(None, schema), None
+        return connect(None), None
     filesystem.private_directory(path.parent)
     marker = path.with_suffix(_DAMAGED)
     if not is_damaged and not marker.exists():
         try:
-            return open_database(path, schema), open_database(path, "")
+            return connect(path), connect(path)
         except sqlite3.DatabaseError as error:
             if not _shows_damage(error):
                 raise
     _logger.warning("the event store %s is damaged; reading the network's history again", path)
     if not all(filesystem.discard(path.with_name(path.name + suffix)) for suffix in ("", "-wal", "-shm")):
-        return open_database(None, schema), None  # on Windows, until no other process has it open
+        return connect(None), None  # on Windows, until no other process has it open
     filesystem.remove(marker)
-    return open_database(path, schema), open_database(path, "")
+    return connect(path), connect(path)
 
 
 def _identity(log: Log) -> tuple[bytes, int]:

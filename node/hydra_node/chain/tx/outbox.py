@@ -27,12 +27,12 @@ import msgspec
 from eth_utils.address import to_checksum_address
 from filelock import FileLock, Timeout
 
-from hydra_node.chain.database import is_corruption, open_database
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.fees import Fees
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.errors import HydraError
 from hydra_node.system import filesystem
+from hydra_node.system.database import is_corruption, open_database
 
 log = logging.getLogger(__name__)
 
@@ -162,7 +162,7 @@ class Outbox:
         with self._translate_errors():
             sqlite3.connect(path).close()
             path.chmod(0o600)  # before SQLite copies the mode to its write-ahead log
-            self._db = open_database(path, _SCHEMA)
+            self._db = open_database(path, [_SCHEMA])
         self._db.row_factory = sqlite3.Row
 
     @classmethod

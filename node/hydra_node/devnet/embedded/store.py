@@ -8,13 +8,11 @@ from typing import Self
 from eth.db.backends.base import BaseDB
 
 from hydra_node.errors import HydraError
+from hydra_node.system.database import open_database
 from hydra_node.system.filesystem import private_directory
 
 # SQLite keeps its small default cache. A large one would fill with history, which the operating system caches anyway.
-_SETUP = """
-PRAGMA locking_mode = EXCLUSIVE;
-PRAGMA journal_mode = WAL;
-PRAGMA synchronous = FULL;
+_SCHEMA = """
 CREATE TABLE IF NOT EXISTS entry (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS used_block (number INTEGER PRIMARY KEY);
 """
@@ -41,14 +39,14 @@ class ChainDatabase(BaseDB):
         Raises:
             DatabaseUnusableError: The database is damaged, or another process has it open.
         """
-        location = ":memory:" if directory is None else private_directory(directory) / "chain.sqlite"
+        location = None if directory is None else private_directory(directory) / "chain.sqlite"
         try:
-            db = sqlite3.connect(location, timeout=0, check_same_thread=False)
-            db.executescript(_SETUP)
+            db = open_database(location, [_SCHEMA], is_exclusive=True)
         except sqlite3.DatabaseError as error:
             raise DatabaseUnusableError(
                 f"cannot open {location} ({error})", remedy="stop any chain that uses it, or choose another directory"
             ) from error
+        db.isolation_level = "DEFERRED"  # so that a block's writes form one transaction
         return cls(db)
 
     def __getitem__(self, key: bytes) -> bytes:

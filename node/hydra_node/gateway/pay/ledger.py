@@ -22,12 +22,12 @@ from typing import NamedTuple, Self
 import msgspec
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.database import open_database, transaction
 from hydra_node.chain.deployment import chain_name
 from hydra_node.errors import HydraError
 from hydra_node.gateway.pay import invitations
 from hydra_node.session.session import LEDGERS_FOLDER
 from hydra_node.system import filesystem
+from hydra_node.system.database import open_database, transaction
 
 BASIS_POINTS = 10_000
 # Amounts are text or JSON, because SQLite's integers are too small for wei.
@@ -214,7 +214,7 @@ class BrowserLedger:
         if path is not None:
             filesystem.private_directory(path.parent)
         try:
-            db = open_database(path, _SCHEMA + invitations.SCHEMA)
+            db = open_database(path, [_SCHEMA + invitations.SCHEMA])
         except sqlite3.Error as error:
             what = f"cannot open the gateway's ledger {path} ({error})"
             raise HydraError(what, remedy="free up disk space, or restore the file from a backup") from error

@@ -18,9 +18,9 @@ from enum import StrEnum, auto
 from pathlib import Path
 from typing import Self
 
-from hydra_node.chain.database import open_database, transaction
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
+from hydra_node.system.database import open_database, transaction
 
 MAX_NAME_LENGTH = 40
 _JOINERS = "\u200c\u200d"  # invisible, but Persian and Indic scripts need them to spell names
@@ -30,7 +30,7 @@ _BLANKS = "\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u2800\u3164\ufe00-\ufe0f\
 _SCHEMA = """CREATE TABLE IF NOT EXISTS people (
     number INTEGER PRIMARY KEY, name TEXT, state TEXT, invitation INTEGER, account TEXT, key BLOB, secret TEXT,
     secret_hash BLOB UNIQUE, folded_name TEXT UNIQUE, consented_at TEXT DEFAULT CURRENT_TIMESTAMP
-)"""
+);"""
 _INSERT = """INSERT INTO people (name, state, invitation, account, key, secret, secret_hash, folded_name)
 VALUES (?, ?, ?, ?, ?, ?, ?, ?)"""
 _SELECT = "SELECT number, name, state, invitation, account, key, secret FROM people"
@@ -102,8 +102,8 @@ class PeopleStore:
             try:
                 # The file holds private keys, and SQLite would create it readable for other users.
                 file.touch(mode=0o600)
-                writer = stack.enter_context(contextlib.closing(open_database(file, _SCHEMA)))
-                reader = stack.enter_context(contextlib.closing(open_database(file, "")))
+                writer = stack.enter_context(contextlib.closing(open_database(file, [_SCHEMA])))
+                reader = stack.enter_context(contextlib.closing(open_database(file, [_SCHEMA])))
             except sqlite3.Error as error:
                 remedy = "free some disk space, or restore the file from a backup"
                 raise HydraError(f"cannot open {file} ({error})", remedy=remedy) from error

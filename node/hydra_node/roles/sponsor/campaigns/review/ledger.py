@@ -41,10 +41,10 @@ from typing import Self
 import msgspec
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.database import open_database, transaction
 from hydra_node.errors import HydraError
 from hydra_node.roles.participant.withdrawals import network_name
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
+from hydra_node.system.database import open_database, transaction
 from hydra_node.system.filesystem import private_directory
 
 AGREEING_VOTES = 2
@@ -55,8 +55,6 @@ UNDECIDED = f"clip NOT NULL AND advice = '' AND decision IS NULL AND max(votes_f
 A validator has accepted such a recording, the sponsor has not decided about it, and too few votes agree so far.
 """
 _SCHEMA = f"""
-PRAGMA synchronous = FULL;
-PRAGMA foreign_keys = ON;
 CREATE TABLE IF NOT EXISTS campaigns (campaign INTEGER PRIMARY KEY, delivery, votes_until DEFAULT 0);
 CREATE TABLE IF NOT EXISTS submissions (
     submission INTEGER PRIMARY KEY, campaign, contributor, invitation, payload, is_withdrawn DEFAULT 0, paid_wei,
@@ -173,7 +171,7 @@ class ReviewLedger:
     def _opened(self) -> Iterator[sqlite3.Connection]:
         private_directory(self.path.parent)
         try:
-            with closing(open_database(self.path, _SCHEMA)) as database:
+            with closing(open_database(self.path, [_SCHEMA])) as database:
                 database.row_factory = sqlite3.Row
                 yield database
         except sqlite3.DatabaseError as error:
