@@ -38,9 +38,8 @@ def workbook(folder, old=b"<f>1+2</f>", new=b"<f>1+2</f><v>3</v>"):
 
 def test_cells_and_sheets(tmp_path):
     path = workbook(tmp_path)
-    assert list(excel.read_rows(path, "", print))[2][1][0] == date(1970, 1, 2)
-    data, report = create(path, drop=("day",))
-    assert named_values(data) == {"zip": ["00501", "7"], "sum": [3, 1.5], "label": ["a", "b"]}
+    data, report = create(path)
+    assert named_values(data) == {"day": [86_400, None], "zip": ["00501", "7"], "sum": [3, 1.5], "label": ["a", "b"]}
     assert "reading the sheet 'Sales', but not Sheet, Notes" in report
     assert named_values(create(path, sheet="Notes")[0]) == {"text": ["hi"]}
     with pytest.raises(InvalidDataError, match="no sheet 'Other'"):
@@ -88,6 +87,19 @@ def test_only_the_elements_of_one_row_count_against_the_limit(tmp_path, monkeypa
         book.active.append([f"text {number}"])
     book.save(tmp_path / "a.xlsx")
     assert len(list(excel.read_rows(tmp_path / "a.xlsx", "", print))) == 1000
+
+
+def test_a_cover_sheet_is_not_taken_for_the_table(tmp_path):
+    book = openpyxl.Workbook()
+    book.active.append(["About this file"])
+    book.active.append(["Exported on Monday"])
+    book.save(tmp_path / "a.xlsx")
+    assert named_values(create(tmp_path / "a.xlsx")[0]) == {"About this file": ["Exported on Monday"]}
+    sheet = book.create_sheet("Messages")
+    sheet.append(["text", "label"])
+    sheet.append(["hi", "chat"])
+    book.save(tmp_path / "a.xlsx")
+    assert named_values(create(tmp_path / "a.xlsx")[0]) == {"text": ["hi"], "label": ["chat"]}
 
 
 def test_a_number_format_cannot_inflate_its_cells(tmp_path):

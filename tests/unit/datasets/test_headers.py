@@ -21,6 +21,7 @@ ABOVE = {
     "blank lines": [[], [""], []],
     "title like a column": [["Sentiment"]],
     "several titles": [["Our club"], ["Messages; all of them | 2024"], [], ["Do not edit"]],
+    "a long preface": [[f"note {n}"] for n in range(40)],
     "comments": [["# Exported on Monday"], ["#"], ['# by the 5" phone']],
     "many comments": [[f"# note {n}"] for n in range(250)],
     "comment as wide as the table": [["# Exported on Monday", " by Ann"]],
@@ -63,6 +64,10 @@ def test_a_list_of_recordings_may_have_a_title(tmp_path, form, above):
     ("text", "expected"),
     [
         ("Harvest, 2024\n\nkg;mm;label\n1,5;2,5;a\n3,5;4,5;b\n", {"kg": [1.5, 3.5], "mm": [2.5, 4.5]}),
+        ("Prices, March, 2024\nbei,label\n1,a\n2,b\n", {"bei": [1, 2]}),
+        ('# by Ann,"our clerk\ntext,label\nhi,a\n', {"text": ["hi"]}),
+        ("gbolohun\nYes, sir\nNo, madam\n", {"gbolohun": ["Yes, sir", "No, madam"]}),
+        ("For March\n\ngbolohun\nCome in\nGo\n", {"gbolohun": ["Come in", "Go"]}),
         ("Farm,Moshi\nkg,mm,days,label\n1,2,3,a\n4,5,6,b\n", {"kg": [1, 4]}),
         ("Size,,Rain,\nkg,cm,mm,label\n1,2,3,a\n4,5,6,b\n", {"cm": [2, 5]}),
         ("# of rooms,label\n3,a\n4,b\n", {"# of rooms": [3, 4]}),
@@ -107,6 +112,12 @@ def test_a_list_of_recordings_and_transcripts_needs_no_header(tmp_path, name, li
     assert named_values(data)["text"] == TEXTS and "has no header" in report
 
 
+@pytest.mark.parametrize("texts", [["start", "stop"], ["yes, yes, go", "no, no, wait"]])
+def test_transcripts_are_mistaken_neither_for_a_header_nor_for_columns(tmp_path, texts):
+    lines = "\n".join(f"r{n}.wav|{text}" for n, text in enumerate(texts))
+    assert named_values(create(write_files(tmp_path, RECORDINGS | {"metadata.csv": lines}))[0])["text"] == texts
+
+
 @pytest.mark.parametrize("form", [",", "xlsx"])
 @pytest.mark.parametrize(
     "row",
@@ -116,9 +127,10 @@ def test_a_list_of_recordings_and_transcripts_needs_no_header(tmp_path, name, li
         lambda n: [5.1 + n, 3.5 - n, f"kind {n}"],
         lambda n: [f"r{n}.wav", f"speaker {n}", TEXTS[n]],
         lambda n: [f"r{n}.wav", n + 0.5],
+        lambda n: [f"r{n}.wav", ["ann", "bo"][n % 2]],
         lambda n: [f"{n}.png", f"kind {n}"],
     ],
-    ids=["classes", "classes like columns", "numbers", "speakers", "durations", "photos"],
+    ids=["classes", "classes like columns", "numbers", "speakers", "durations", "names", "photos"],
 )
 def test_any_other_table_without_a_header_is_refused(tmp_path, form, row):
     write_files(tmp_path, RECORDINGS | {f"{n}.png": picture() for n in range(6)})

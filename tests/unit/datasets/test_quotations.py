@@ -24,13 +24,23 @@ def test_each_recording_keeps_its_own_transcript(tmp_path, delimiter, columns, t
     assert named_values(create(tmp_path)[0])["text"] == SAID
 
 
+def test_a_quotation_may_open_in_the_first_line_of_a_list_without_a_header(tmp_path):
+    lines = "".join(f"{n}.wav,{text}\n" for n, text in enumerate(SAID[1:]))
+    assert named_values(create(write_files(tmp_path, RECORDINGS | {"metadata.csv": lines}))[0])["text"] == SAID[1:]
+
+
+def test_a_quotation_that_never_closes_is_refused(tmp_path):
+    with pytest.raises(InvalidDataError, match="line 1: a quotation mark does not enclose"):
+        create(write_files(tmp_path, {"a.csv": '"Our messages\ntext,label\nhi,a\nyes,b\n'}))
+
+
 def test_recordings_that_are_named_without_a_suffix_keep_their_transcripts(tmp_path):
     lines = "".join(f"{n},{text}\n" for n, text in enumerate(SAID))
     write_files(tmp_path, RECORDINGS | {"metadata.csv": "file_name,text\n" + lines})
     assert named_values(create(tmp_path)[0])["text"] == SAID
 
 
-@pytest.mark.parametrize("other", [lambda n: ["news", "chat"][n % 2], lambda n: 10 * n])
+@pytest.mark.parametrize("other", [lambda n: ["news", "chat"][n % 2], lambda n: 10 * n, "s{}".format])
 def test_a_cell_whose_lines_look_like_rows_is_refused(tmp_path, other):
     lines = "".join(f"{text},{other(n)}\n" for n, text in enumerate([*SAID, "Yes."]))
     with pytest.raises(InvalidDataError, match=r"line 3: a quotation mark .* line 5.*\.xlsx"):
@@ -38,8 +48,8 @@ def test_a_cell_whose_lines_look_like_rows_is_refused(tmp_path, other):
 
 
 def test_a_cell_that_may_be_several_rows_is_named(tmp_path):
-    lines = "".join(f"question {n},{text}\n" for n, text in enumerate(SAID))
-    assert "lines 3 to 5 are one row" in create(write_files(tmp_path, {"a.csv": "prompt,completion\n" + lines}))[1]
+    lines = "".join(f"{word},{text}\n" for word, text in zip("abcde", SAID, strict=True))
+    assert "one row of lines 3 to 5" in create(write_files(tmp_path, {"a.csv": "prompt,completion\n" + lines}))[1]
 
 
 @pytest.mark.parametrize("delimiter", ",;\t|")

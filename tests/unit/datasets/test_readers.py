@@ -136,6 +136,7 @@ INVALID: dict[str, tuple] = {
     "damaged.csv": ("text\né\n".encode() + b"\xff\n", "line 3: invalid UTF-8"),
     "windows.csv": ("text\ncafé €\n".encode("cp1252"), "line 2: invalid UTF-8.*cp1252"),
     "wrapped.json": ('{"version": 1, "data": [{"text": "a"}, {"text": "b"}]}', "its field 'data'.*save only that list"),
+    "comment.json": ('[\n# mine\n{"text": "a"}]', "line 2, character 1: invalid JSON.*comments"),
     "cyrillic.csv": ("text\nпривет\n".encode("cp1251"), "--encoding"),
     "empty.csv": ("", "no rows"),
     "unlabeled.csv": ("a,b\n1,2\n", "--label"),

@@ -92,7 +92,7 @@ def test_sources_with_other_names_combine_and_share_a_clip_once(tmp_path):
     [
         ({"a.wav": "notes", "more/b.FLAC": ""}, r"line 2: a\.wav: not a supported audio file.*convert it"),
         ({"metadata.csv": "file_name,text\n../outside.wav,hi\n"}, "none was found"),
-        ({"metadata.csv": "take,text\nfirst,hi\n"}, "no table that names them"),
+        ({"metadata.csv": "take,text\nfirst,hi\n"}, r"no table that names them.*give metadata\.csv a row"),
         ({"metadata.csv": "file_name,label\na.wav,dog\n"}, "the transcript.*--completion"),
         ({"metadata.csv": "file_name,noisy,text\na.wav,a.wav,hi\n"}, "--drop"),
     ],

@@ -7,6 +7,8 @@ Start with `table.open_table`, which makes one pass to infer the columns and ano
    records. `media` loads the photos and recordings that their cells name, which `file_lookup` finds and `parts` cuts.
 2. `profile` summarizes each column. From that and from their `column_names`, `column_roles` and `labels` infer what the
    columns mean. `bookkeeping` recognizes IDs and timestamps, and `column_checks` refuses a doubtful guess.
+   `row_flags` finds rows that are marked as unfit, `pixel_scale` chooses the divisor of pixels, and `descriptions`
+   tells the user how each column is read.
 3. `values` and `conversations` convert the cells. Before rows are published, `personal_data` searches them, and
    `geotags` removes the GPS position from photos.
 """
@@ -60,7 +62,7 @@ class ReadOptions(Options):
     encoding: str = ""
     """Encoding of text files that have no byte order mark. Default: UTF-8."""
     scale: Annotated[float | None, Meta(gt=0)] = None
-    """Divide arrays and numbers by this. Default: keep arrays, and standardize numbers."""
+    """Divide arrays and numbers by this. Default: bring pixels to about 0 to 1, and standardize numbers."""
     skip_unlabeled: bool = False
     """Leave out rows without a label, instead of refusing them."""
     skip_unusable: bool = False

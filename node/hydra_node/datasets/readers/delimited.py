@@ -13,7 +13,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from itertools import islice
 
-from hydra_node.datasets.columns import MAX_ROW_BYTES
+from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import headers, values
 from hydra_node.datasets.readers.files import File
@@ -49,9 +49,12 @@ class _Layout:
 
     def split(self, lines: Iterable[str], *, strict: bool) -> Iterator[list[str]]:
         """Yield the cells of each row. If `strict`, a misplaced quotation mark raises csv.Error."""
-        quoting = csv.QUOTE_NONE if self.is_literal else csv.QUOTE_MINIMAL
         return csv.reader(
-            lines, delimiter=self.delimiter, skipinitialspace=self.is_spaced, quoting=quoting, strict=strict
+            lines,
+            delimiter=self.delimiter,
+            skipinitialspace=self.is_spaced,
+            quoting=csv.QUOTE_NONE if self.is_literal else csv.QUOTE_MINIMAL,
+            strict=strict,
         )
 
 
@@ -64,13 +67,13 @@ def read_rows(file: File) -> Generator[Row]:
     layout = _choose_layout(file)
     file.context.decimal_comma |= layout.delimiter == ";"
     with closing(file.lines()) as lines:
-        # Titles follow no rules for quotation marks.
-        yield from _filled(_rows(islice(lines, layout.start - 1), replace(layout, is_spaced=False), strict=False))
+        yield from _leniently(islice(lines, layout.start - 1), layout.delimiter)
         number = layout.start
+        doubtful: list[str] = []
         try:
             for row, written in _rows(lines, layout, strict=True, start=layout.start):
                 if len(written) > 1:
-                    yield from _untangle(file, layout, row, written)
+                    yield from _untangle(file, layout, row, written, doubtful)
                 elif any(map(str.strip, row.cells)):
                     yield row
                 elif len(row.cells) > 1:
@@ -81,6 +84,14 @@ def read_rows(file: File) -> Generator[Row]:
                 f"{file.name}, line {number}: a quotation mark does not enclose a whole cell ({error})",
                 remedy=_QUOTING_REMEDY,
             ) from error
+    if doubtful:
+        file.context.report(f"WARNING: {file.name}: quotation marks make one row of {abbreviate(doubtful, 5)}")
+
+
+def _leniently(lines: Iterable[str], delimiter: str) -> Iterator[Row]:
+    """Yield the rows at the top of a file, where titles and comments follow no rules for quotation marks."""
+    closed = (line.replace('"', "") if line.startswith("#") and line.count('"') % 2 else line for line in lines)
+    return _filled(_rows(closed, _Layout(delimiter), strict=False))
 
 
 def _rows(lines: Iterable[str], layout: _Layout, *, strict: bool, start: int = 1) -> Iterator[tuple[Row, list[str]]]:
@@ -120,7 +131,7 @@ def _try_delimiter(file: File, delimiter: str) -> tuple[tuple[float, ...], _Layo
     """Return how well a delimiter fits a file's first rows, as a key for comparison, and the layout that it gives."""
     options = file.context.options
     with closing(file.lines()) as lines:
-        top = headers.take_top(_filled(_rows(islice(lines, _SAMPLE_LINES), _Layout(delimiter), strict=False)))
+        top = headers.take_top(_leniently(islice(lines, _SAMPLE_LINES), delimiter))
     if not top:
         return (), _Layout(delimiter)
     titles = headers.count_titles(top, options)
@@ -128,10 +139,11 @@ def _try_delimiter(file: File, delimiter: str) -> tuple[tuple[float, ...], _Layo
     width = len(header.cells)
     names = headers.count_names(header, below, options)
     agreement = sum(len(row.cells) == width for row in below) / len(below) if below else 1
-    # Otherwise, the commas of a list of sentences would make its heading a title.
-    is_table = width > 1 and (not titles or names > 0 or agreement >= _MIN_AGREEMENT)
     is_spaced = width > 1 and all(cell.startswith(" ") for cell in header.cells[1:])
-    fit = (is_table, is_table and names > 0, agreement == 1, -titles, agreement, width)
+    # Otherwise, the commas of a list of sentences would make its heading a title.
+    is_table = width > 1 and (not titles or names > 0 or (agreement >= _MIN_AGREEMENT and not is_spaced))
+    is_split = not any(mark in cell for cell in header.cells for mark in _RARE_IN_TEXT)
+    fit = (is_table, is_table and names > 0, agreement == 1, -titles, agreement, is_split, width)
     return fit, _Layout(delimiter, is_spaced, start=header.number, top=top[titles:])
 
 
@@ -153,7 +165,7 @@ def _has_literal_quotes(file: File, layout: _Layout, *, is_tsv: bool) -> bool:
     if is_tsv or len(layout.top[0].cells) > 1:
         return True
     # In a single column, any line could be a row. Only marks that no program would write show that a person did.
-    is_typed = not _is_well_quoted(lines(), layout)
+    is_typed = len(layout.top) > 1 and not _is_well_quoted(lines(), layout)
     if is_typed:
         file.context.report(f"{file.name}: each line is a row, and its quotation marks are part of its text")
     return is_typed
@@ -167,14 +179,16 @@ def _is_well_quoted(lines: Iterable[str], layout: _Layout) -> bool:
     return True
 
 
-def _untangle(file: File, layout: _Layout, row: Row, written: Sequence[str]) -> Sequence[Row]:
+def _untangle(file: File, layout: _Layout, row: Row, written: Sequence[str], doubtful: list[str]) -> Sequence[Row]:
     """Return a row that was read from several lines, or else the rows that a quotation has merged into it.
+
+    If the lines could be rows, but their cells do not suggest it, their numbers are added to `doubtful`.
 
     Raises:
         InvalidDataError: The lines look like rows, but nothing proves it.
     """
     parts = list(_filled(_rows(written, replace(layout, is_literal=True), strict=False, start=row.number)))
-    if len(parts) < 2 or row.number == layout.start:
+    if len(parts) < 2:
         return [row] if row.filled else []
     last = parts[-1].number
     others = [(place, cell) for place, cell in enumerate(row.cells) if "\n" not in cell and "\r" not in cell]
@@ -192,12 +206,14 @@ def _untangle(file: File, layout: _Layout, row: Row, written: Sequence[str]) -> 
             "but each of these lines looks like a row",
             remedy=f"{_QUOTING_REMEDY}; if it is one cell, save the table as .xlsx",
         )
-    if others:
-        file.context.report(f"WARNING: {file.name}: lines {row.number} to {last} are one row, because of their quotes")
+    has_prose_commas = not layout.is_spaced and any(cell.startswith(" ") for each in parts for cell in each.cells[1:])
+    if others and not has_prose_commas:
+        doubtful.append(f"lines {row.number} to {last}")
     return [row]
 
 
 def _are_values(cells: Sequence[str], place: int, top: Sequence[Row]) -> bool:
-    """Return whether cells are all numbers, or all among the values that the `top` rows have in a column."""
+    """Return whether cells are all numbers, all IDs of one form, or all among a column's values in the `top` rows."""
     known = {row.cells[place] for row in top if place < len(row.cells)}
-    return all(values.parse(cell)[1] is not None for cell in cells) or all(cell in known for cell in cells)
+    are_ids = len({re.sub(r"\d+", "0", cell) for cell in cells}) == 1
+    return are_ids or known.issuperset(cells) or all(values.parse(cell)[1] is not None for cell in cells)

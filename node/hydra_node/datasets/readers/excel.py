@@ -13,10 +13,12 @@ from xml.parsers import expat
 
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.readers import Report, archives
+from hydra_node.datasets.readers.headers import TEXT_HEADINGS
 
 SUFFIXES = (".xlsx", ".xlsm")
 MAX_UNPACKED_BYTES = 512 * 1024 * 1024
 _MAX_ROWS = 1 << 20  # as in Excel
+_MAX_NOTES = 10
 _MAX_COLUMNS = 1 << 14  # as in Excel
 _MAX_ELEMENTS = 500_000  # in memory at once. Excel allows 65,490 styles, of a few elements each.
 _PADDED = re.compile("0{1,255}")  # Excel allows no longer format, which would inflate every cell that uses it
@@ -44,7 +46,7 @@ def unpacked_bytes(path: Path) -> int:
 def read_rows(path: Path, sheet_name: str, report: Report) -> Generator[NumberedRow]:
     """Yield the number and the values of each nonempty row of an Excel sheet.
 
-    Without a `sheet_name`, the first visible sheet that has a table is read.
+    Without a `sheet_name`, the first visible sheet that has a table is read, and not a cover with a few notes.
 
     Raises:
         ValueError: The sheet does not exist or is too large, or a formula has no saved result.
@@ -56,16 +58,27 @@ def read_rows(path: Path, sheet_name: str, report: Report) -> Generator[Numbered
                 f"there is no sheet {sheet_name!r}; pass --sheet with one of {abbreviate(book.sheetnames)}"
             )
         visible = [sheet.title for sheet in book.worksheets if sheet.sheet_state == "visible"]
+        sheets = []
         for title in [sheet_name] if sheet_name else visible:
             rows = stack.enter_context(closing(_filled_rows(path, book[title])))
-            top = list(islice(rows, 2))
-            if len(top) < 2:
-                continue
-            others = [name for name in book.sheetnames if name != title]
-            if others and not sheet_name:
-                report(f"reading the sheet {title!r}, but not {abbreviate(others)}; see --sheet")
-            yield from chain(top, rows)
+            top = list(islice(rows, _MAX_NOTES + 1))
+            if len(top) > 1:
+                sheets.append((title, top, rows))
+                if not _is_cover(top):
+                    break
+        if not sheets:
             return
+        title, top, rows = next((each for each in sheets if not _is_cover(each[1])), sheets[0])
+        others = [name for name in book.sheetnames if name != title]
+        if others and not sheet_name:
+            report(f"reading the sheet {title!r}, but not {abbreviate(others)}; see --sheet")
+        yield from chain(top, rows)
+
+
+def _is_cover(top: list[NumberedRow]) -> bool:
+    """Return whether a sheet has only a few lines of notes, without columns and without a heading for texts."""
+    cells = [[each for each in values if each is not None] for _, values in top]
+    return len(top) <= _MAX_NOTES and all(len(row) == 1 and str(row[0]).lower() not in TEXT_HEADINGS for row in cells)
 
 
 @contextmanager

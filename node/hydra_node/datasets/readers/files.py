@@ -14,8 +14,8 @@ from hydra_node.system import terminal
 
 _START_BYTES = 1024
 _ENCODING_REMEDY = (
-    'save it as UTF-8 (in Excel, as "CSV UTF-8"), or pass --encoding, such as cp1252 (Western European), '
-    "cp1250 (Central European), cp1251 (Cyrillic), cp932, cp949 or gbk"
+    'save it as UTF-8 (in Excel, as "CSV UTF-8"), or if all your text files are alike, pass --encoding, such as '
+    "cp1252 (Western European), cp1250 (Central European), cp1251 (Cyrillic), cp932, cp949 or gbk"
 )
 
 
@@ -47,7 +47,7 @@ class File:
     context: SourceContext
 
     @contextmanager
-    def open(self, newline: str = "") -> Iterator[TextIO]:
+    def as_text(self, newline: str = "") -> Iterator[TextIO]:
         """Open the file as text in the encoding of its byte order mark, or else of `--encoding`, or else in UTF-8.
 
         Line endings are kept. `newline` is the only one that ends a line, or "" for any.
@@ -62,7 +62,7 @@ class File:
         if encoding == "utf-8-sig" and b"\0" in start and not self.context.options.encoding:
             raise InvalidDataError(
                 f"{self.name} has zero bytes, as UTF-16 without a byte order mark does",
-                remedy="save it as UTF-8, or pass --encoding utf-16-le (or utf-16-be)",
+                remedy="pass --encoding utf-16-le (or utf-16-be), or --encoding utf-8 if they belong to its text",
             )
         try:
             with self.path.open(encoding=encoding, newline=newline) as text:
@@ -73,7 +73,7 @@ class File:
 
     def lines(self, newline: str = "") -> Generator[str]:
         """Yield the file's lines as text, with their original endings. Raises ValueError for a huge line."""
-        with self.open(newline) as text:
+        with self.as_text(newline) as text:
             for line in iter(partial(text.readline, MAX_ROW_BYTES), ""):
                 if len(line) == MAX_ROW_BYTES:
                     raise ValueError(f"a line exceeds {MAX_ROW_BYTES:,} characters")

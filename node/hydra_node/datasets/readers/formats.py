@@ -27,6 +27,7 @@ _MAX_BATCH_BYTES = 1 << 30
 _MAX_PARQUET_RATIO = 2000  # dictionaries store a repeated value, such as a system prompt, only once
 _FIRST_LINES = 200  # by which a list of sentences is told from a table
 _NOT_SPACE = re.compile(r"\S")
+_JSON_REMEDY = "remove any titles, comments and commas before a closing bracket"
 
 Records = Iterator[tuple[str, dict[str, Any]]]
 
@@ -79,7 +80,11 @@ def read_jsonl(file: File) -> Records:
                 yield _record(f"{file.name}, line {number}", _JSON.decode(line))
             except ValueError as error:
                 reason = getattr(error, "msg", error)
-                raise InvalidDataError(f"{file.name}, line {number}: invalid JSON ({reason})") from error
+                raise InvalidDataError(
+                    f"{file.name}, line {number}: invalid JSON ({reason})",
+                    expected="one object on each line",
+                    remedy=f"{_JSON_REMEDY}, or name the file .json if it is an array",
+                ) from error
 
 
 def read_json(file: File) -> Records:
@@ -88,12 +93,16 @@ def read_json(file: File) -> Records:
         raise InvalidDataError(
             f"{file.name} is too large for a .json file", remedy="write one object on each line, and name it .jsonl"
         )
-    with file.open() as source:
+    with file.as_text() as source:
         text = source.read()
     documents = []
     end = 0
     while start := _NOT_SPACE.search(text, end):
-        document, end = _JSON.raw_decode(text, start.start())
+        try:
+            document, end = _JSON.raw_decode(text, start.start())
+        except json.JSONDecodeError as error:
+            where = f"{file.name}, line {error.lineno}, character {error.colno}"
+            raise InvalidDataError(f"{where}: invalid JSON ({error.msg})", remedy=_JSON_REMEDY) from error
         documents.append(document)
     if len(documents) == 1 and isinstance(documents[0], dict):
         _refuse_wrapped_rows(file, documents[0])
@@ -251,7 +260,7 @@ def read_text(file: File) -> Records:
 
     A row ends at a line break where that is possible.
     """
-    with file.open() as source:
+    with file.as_text() as source:
         line = 1
         while text := source.read(TEXT_CHARACTERS):
             text += source.readline(TEXT_CHARACTERS)

@@ -24,7 +24,8 @@ _USUAL_NAMES = TEXT_HEADINGS.union(
     ("id", "file_name", "filename", "file", "path", "audio", "image", "transcription", "transcript", "speaker"),
     ("client_id", "start", "end", "duration", "tweet", "review", "message", "comment", "premise", "hypothesis"),
 )
-_TOP_ROWS = 30
+_TOP_ROWS = 100
+_COMPARED_ROWS = 20  # with which a row that may be the header is compared
 _MAX_COMMENTS = 1000
 _NEARBY_ROWS = 10  # the most lines of a title that is recognized only by the header below it
 _NEARBY_SINGLE_ROWS = 3  # fewer for one column, since "text" may be an entry in a list of words
@@ -71,7 +72,7 @@ def count_names(row: Row, below: Sequence[Row], options: ReadOptions) -> int:
     """
     given = _given_names(options)
     return sum(
-        cell.strip() in given or (column_names.normalize(cell) in _USUAL_NAMES and not _recurs(row, place, below))
+        cell.strip() in given or (_is_usual_name(cell) and not _recurs(row, place, below))
         for place, cell in enumerate(row.cells)
     )
 
@@ -107,22 +108,21 @@ def name_columns(file: File, top: Sequence[Row], unit: str) -> tuple[list[str], 
 
 def _is_title(row: Row, below: Sequence[Row], options: ReadOptions) -> bool:
     plain = [each for each in below if not each.is_comment]
-    if not plain:
-        return False
     used = _used_columns(plain)
-    if row.is_comment:
+    if plain and row.is_comment:
         return len(used) < 2 or _is_remark(row, below, plain, used, options)
     names = count_names(row, below, options)
-    if names > 1 or (len(row.filled) > 1 and not _given_names(options).isdisjoint(row.filled)):
+    if not plain or names > 1 or (len(row.filled) > 1 and not _given_names(options).isdisjoint(row.filled)):
         return False
     nearby = [(each, plain[index + 1 :]) for index, each in enumerate(plain[:_NEARBY_ROWS])]
     if any(_has_only_words(each) and count_names(each, rest, options) > 1 for each, rest in nearby):
         return True
     if len(row.filled) == 1:
         return _is_caption(row, plain, used, options)
-    # A title of several cells is a field such as "Exported:,Monday", or heads groups of columns.
-    is_apart = row.filled[0].endswith(":") or 2 * len(row.filled) <= len(used) or _ends_block(row, below, used)
-    return is_apart and any(_looks_like_header(each, rest, used, options) for each, rest in nearby)
+    # A title of several cells is a field such as "Exported:,Monday", heads groups of columns, or has a comma.
+    if row.filled[0].endswith(":") or 2 * len(row.filled) <= len(used) or _ends_block(row, below, used):
+        return any(_looks_like_header(each, rest, used, options) for each, rest in nearby)
+    return _is_prose(row, plain[0]) and _has_only_words(plain[0]) and count_names(*nearby[0], options) > names
 
 
 def _is_caption(row: Row, plain: Sequence[Row], used: Sequence[int], options: ReadOptions) -> bool:
@@ -130,7 +130,9 @@ def _is_caption(row: Row, plain: Sequence[Row], used: Sequence[int], options: Re
     if _is_text_heading(row, options):
         return False
     if len(used) < 2:
-        return any(_is_text_heading(each, options) for each in plain[:-1][:_NEARBY_SINGLE_ROWS])
+        is_apart = plain[0].number > row.number + 1 and " " in row.filled[0] and " " not in plain[0].filled[0]
+        nearby = plain[:-1][:_NEARBY_SINGLE_ROWS]
+        return (is_apart and len(plain) > 1) or any(_is_text_heading(each, options) for each in nearby)
     return used != [0, 1] or len(row.cells) != 2 or bool(row.cells[0].strip())  # pandas leaves its index unnamed
 
 
@@ -141,12 +143,20 @@ def _is_remark(row: Row, below: Sequence[Row], plain: Sequence[Row], used: Seque
         return True
     if count_names(row, below, options) > count_names(following, rest, options):
         return False
-    is_prose = row.cells[1].startswith(" ") and not following.cells[1].startswith(" ")
     return (
         below[0].is_comment
         or _looks_like_header(following, rest, used, options)
-        or (is_prose and _has_only_words(following))
+        or (_is_prose(row, following) and _has_only_words(following))
     )
+
+
+def _is_prose(row: Row, following: Row) -> bool:
+    """Return whether a row's delimiters are punctuation, since spaces follow them there and not in the next row."""
+    return all(cell.startswith(" ") for cell in row.cells[1:] if cell) and not _starts_with_space(following)
+
+
+def _starts_with_space(row: Row) -> bool:
+    return any(cell.startswith(" ") for cell in row.cells[1:])
 
 
 def _ends_block(row: Row, below: Sequence[Row], used: Sequence[int]) -> bool:
@@ -164,10 +174,13 @@ def _looks_like_header(row: Row, below: Sequence[Row], used: Sequence[int], opti
 def _is_data(row: Row, below: Sequence[Row], file: File) -> bool:
     """Return whether the row at which a table starts is like the rows below it, and so is no header."""
     suffix_of = file.context.suffix_of
-    if len(row.filled) < 2 or not below or count_names(row, below, file.context.options):
+    if len(row.filled) < 2 or not below:
         return False
-    if any(suffix_of(cell) and suffix_of(other) for cell, other in zip(row.cells, below[0].cells, strict=False)):
-        return True
+    pairs = zip(row.cells, below[0].cells, strict=False)
+    if any(suffix_of(cell) and suffix_of(other) and not _is_usual_name(cell) for cell, other in pairs):
+        return _given_names(file.context.options).isdisjoint(row.filled)
+    if count_names(row, below, file.context.options):
+        return False
     # Numbers that rise are the names of columns, such as years or wavelengths.
     numbers = [_to_number(_cell(row, place)) for place in _number_columns(below)]
     known = [each for each in numbers if each is not None]
@@ -179,7 +192,10 @@ def _is_data(row: Row, below: Sequence[Row], file: File) -> bool:
 def _name_speech_columns(rows: Sequence[Row], file: File) -> list[str]:
     """Return names for a recording and its transcript, which LJSpeech's layout also has in normalized form, or []."""
     names_sound = [file.context.suffix_of(cell) in audio.SUFFIXES for cell in rows[0].cells]
-    if _number_columns(rows) not in ([], [place for place, is_sound in enumerate(names_sound) if is_sound]):
+    others = [place for place, is_sound in enumerate(names_sound) if not is_sound]
+    texts = [_cell(row, place) for row in rows for place in others[:1]]
+    are_names = len(set(texts)) < len(texts) and not any(" " in each for each in texts)  # of speakers or classes
+    if are_names or set(others).intersection(_number_columns(rows)):
         return []
     match names_sound:
         case [True, False]:
@@ -201,6 +217,10 @@ def _given_names(options: ReadOptions) -> set[str]:
     return {*single, *lists, *chain.from_iterable(each.split(",") for each in lists)} - {"", "none"}
 
 
+def _is_usual_name(cell: str) -> bool:
+    return column_names.normalize(cell) in _USUAL_NAMES
+
+
 def _is_text_heading(row: Row, options: ReadOptions) -> bool:
     [name, *others] = row.filled
     return not others and (name.lower() in TEXT_HEADINGS or name in _given_names(options))
@@ -208,19 +228,21 @@ def _is_text_heading(row: Row, options: ReadOptions) -> bool:
 
 def _used_columns(rows: Sequence[Row]) -> list[int]:
     """Return the places of the columns that most of the later `rows` fill."""
-    later = rows[len(rows) // 2 :]
+    later = rows[len(rows) // 2 :][-_NEARBY_ROWS:]
     counts = Counter(place for row in later for place, cell in enumerate(row.cells) if cell.strip())
     return sorted(place for place, count in counts.items() if 2 * count > len(later))
 
 
 def _number_columns(rows: Sequence[Row]) -> list[int]:
     places = range(len(rows[0].cells) if rows else 0)
-    return [place for place in places if all(_to_number(_cell(row, place)) is not None for row in rows)]
+    return [
+        place for place in places if all(_to_number(_cell(row, place)) is not None for row in rows[:_COMPARED_ROWS])
+    ]
 
 
 def _recurs(row: Row, place: int, below: Sequence[Row]) -> bool:
     """Return whether a cell is also among its column's values, other than in a repeated header."""
-    return any(_cell(each, place) == _cell(row, place) and each.cells != row.cells for each in below)
+    return any(_cell(each, place) == _cell(row, place) and each.cells != row.cells for each in below[:_COMPARED_ROWS])
 
 
 def _has_only_words(row: Row) -> bool:

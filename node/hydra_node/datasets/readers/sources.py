@@ -210,11 +210,13 @@ class Source:
         if validated and (split == "all" or not (split or has_training_split)):
             return validated
         if not listing and (len(sounds) > 1 or not tables):
+            remedy = "add a metadata.csv with the columns file_name and text, or name a table to train on it alone"
+            if present := [_shown(path) for path in tables if _is_metadata(path)]:
+                remedy = f"give {present[0]} a row for each, with a name such as {_shown(sounds[0])!r} and the text"
             raise InvalidDataError(
-                f"{self.name} has recordings, but no table that names them beside the speech in them",
-                remedy="add a metadata.csv with the columns file_name and text, or name a table to train on it alone",
+                f"{self.name} has recordings, but no table that names them beside the speech in them", remedy=remedy
             )
-        metadata = [path for path in listing if path.name.lower().startswith("metadata.")]
+        metadata = [path for path in listing if _is_metadata(path)]
         return metadata or splits or validated or listing or tables
 
     def _photo_tables(self, tables: list[Path], photos: list[Path]) -> list[Path]:
@@ -240,7 +242,7 @@ class Source:
                 )
         except InvalidDataError:
             # A table that should be read will raise its error then. JSON and plain text may well be no table at all.
-            return format_of(table) not in (".json", ".txt") or table.name.lower().startswith("metadata.")
+            return format_of(table) not in (".json", ".txt") or _is_metadata(table)
 
     def _select_split(self, paths: list[Path], split: str) -> list[Path]:
         by_name = self._kind == "table" or (self._kind == "text" and len(paths) <= 3)
@@ -279,6 +281,10 @@ def _shown(path: Path) -> str:
     return file_names.unescape(path.as_posix())
 
 
+def _is_metadata(path: Path) -> bool:
+    return path.name.lower().startswith("metadata.")
+
+
 def _name_order(path: Path) -> str:
     """Return a key that sorts files alike on every system, so that the same data gives the same dataset."""
     return unicodedata.normalize("NFC", file_names.unescape(path.name))
@@ -292,7 +298,7 @@ def _read_table(file: File, path: Path) -> Records:
 def _read_whole(file: File) -> str:
     if file.path.stat().st_size > MAX_ROW_BYTES:
         raise ValueError(f"{file.path.name} exceeds {MAX_ROW_BYTES:,} bytes")
-    with file.open() as text:
+    with file.as_text() as text:
         return text.read()
 
 
