@@ -20,7 +20,8 @@ def read_sound(path: str) -> Any:
     resampler = av.AudioResampler("flt", rate=RATE)
     parts = []
     # FFmpeg goes by a file's content. A playlist would make it open other files or addresses, if it had a protocol.
-    with Path(path).open("rb") as source, av.open(source, container_options={"protocol_whitelist": "none"}) as file:
+    options = {"protocol_whitelist": "none"}
+    with Path(path).open("rb") as source, av.open(source, "r", container_options=options) as file:
         for frame in file.decode(audio=0) if file.streams.audio else ():
             parts += resampler.resample(frame)
     if not parts:
