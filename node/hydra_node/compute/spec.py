@@ -1,6 +1,7 @@
 """The training spec: the JSON document that fully describes a training job, and whose hash is stored on chain."""
 
 import hashlib
+import math
 from typing import Annotated, Literal, Self
 
 from msgspec import Meta, ValidationError
@@ -17,6 +18,8 @@ MAX_TITLE_LENGTH = 100
 MAX_GLOBAL_BATCH = 1 << 20
 MAX_SEATS = 64
 """The most trainers that can work on one job at the same time."""
+MILESTONES = 10
+"""The most checkpoints that a training run scores after its untrained model, at equal distances."""
 
 _Line = Annotated[Printable, Meta(max_length=256)]
 Fraction = Annotated[float, Meta(ge=0.0, lt=1.0)]
@@ -210,6 +213,14 @@ def parse_published(document: bytes, spec_hash: bytes) -> TrainingSpec:
 def vector_format(spec: EngineSpec) -> VectorFormat:
     """Return the length and the quantization of the gradient vectors that a job's trainers exchange."""
     return VectorFormat(spec.parameters, CODECS[spec.codec])
+
+
+def milestone_spacing(spec: EngineSpec) -> int:
+    """Return the steps between a job's *milestones*: the checkpoints that compete for being its exported model.
+
+    They follow from the spec alone, so that every machine of the job's sponsor chooses among the same ones.
+    """
+    return math.ceil(spec.steps / MILESTONES)
 
 
 def total_parameter_count(spec: EngineSpec) -> int:

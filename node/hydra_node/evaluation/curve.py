@@ -9,12 +9,10 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Self
 
-from hydra_node.compute.spec import EngineSpec, TrainingSpec
+from hydra_node.compute.spec import MILESTONES, EngineSpec, TrainingSpec, milestone_spacing
 from hydra_node.evaluation.metrics import Estimate, Metric
 from hydra_node.evaluation.results import Baseline
 
-MAX_INTERVALS = 10
-"""The most checkpoints that a training run scores after its untrained model, at equal distances."""
 MAX_SAMPLES = 10_000
 """The most validation samples on which one checkpoint is scored."""
 PATIENCE = 3
@@ -155,7 +153,7 @@ def scored_samples(spec: EngineSpec, *, writes_text: bool) -> int:
     All checkpoints get the same samples, so a few suffice to rank them. The export is assessed on all held-out rows.
     `writes_text` says whether the model generates text, for which fewer samples suffice.
     """
-    affordable = CURVE_SHARE * spec.steps * spec.global_batch / (_SCORING_COST * (1 + MAX_INTERVALS))
+    affordable = CURVE_SHARE * spec.steps * spec.global_batch / (_SCORING_COST * (1 + MILESTONES))
     fewest = MIN_SCORED_TEXTS if writes_text else MIN_SCORED_LABELS
     return min(max(fewest, int(affordable)), MAX_SAMPLES)
 
@@ -163,15 +161,15 @@ def scored_samples(spec: EngineSpec, *, writes_text: bool) -> int:
 def checkpoint_spacing(spec: TrainingSpec, validation_samples: int, *, stops_early: bool) -> int:
     """Return the number of training steps from one checkpoint to the next.
 
-    A run has up to MAX_INTERVALS checkpoints. A short one has fewer, so that scoring does not outweigh training, unless
-    it `stops_early` once validation no longer improves.
+    A run scores each of its milestones. A short one skips some, so that scoring does not outweigh training, unless it
+    `stops_early` once validation no longer improves.
     """
-    intervals = MAX_INTERVALS
+    intervals = MILESTONES
     if validation_samples and not stops_early:
         measured = min(validation_samples, MAX_SAMPLES)
         affordable = spec.steps * spec.global_batch // (_TRAINED_PER_MEASURED * measured)
-        intervals = max(1, min(MAX_INTERVALS, affordable))
-    return math.ceil(spec.steps / intervals)
+        intervals = max(1, min(MILESTONES, affordable))
+    return milestone_spacing(spec) * math.ceil(MILESTONES / intervals)
 
 
 def steps_to_drop(kept: Collection[int], protected: Collection[int], capacity: int) -> list[int]:

@@ -1,8 +1,9 @@
 """The files from which a trainer or validator can rebuild a job's last certified state, and how peers exchange them.
 
-A *journal* is a folder with three kinds of file, each written atomically:
+A *journal* is a folder with four kinds of file, each written atomically:
 
     state-N      a checkpoint of the training state after N steps
+    milestone-N  the same, kept for the job's sponsor to score; no state is rebuilt from it
     step-N       the record, votes and result of step N
     view-A-N     membership list N of launch A, against which the votes are checked
 
@@ -42,7 +43,7 @@ from hydra_node.allreduce.tensor.vectors import from_bytes
 from hydra_node.compute.data.sampler_state import InvalidPlanError
 from hydra_node.compute.engine.manifest import ProgramLayout
 from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, TrainState, max_state_bytes
-from hydra_node.compute.spec import TrainingSpec, vector_format
+from hydra_node.compute.spec import MILESTONES, TrainingSpec, milestone_spacing, vector_format
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.atomic_files import atomic_write
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
@@ -52,18 +53,24 @@ from hydra_node.p2p.tasks import cancel_all
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.protocol.jobs.certification_timing import max_segment_steps
 from hydra_node.protocol.jobs.certified_head import CertifiedHead
+from hydra_node.protocol.jobs.estimate import kept_milestones
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, InvalidStepError
 from hydra_node.system import filesystem
 
 if TYPE_CHECKING:
     from hydra_node.p2p.host import Host  # a sandbox reads journals, and should not wait for aiohttp
 
-FILE_NAME = re.compile(r"(state|step|view-[0-9]{1,10})-[0-9]{1,10}")
+FILE_NAME = re.compile(r"(state|milestone|step|view-[0-9]{1,10})-[0-9]{1,10}")
 
 
 def state_file(step: int) -> str:
     """Return the name of the journal's file that holds the training state after `step` steps."""
     return f"state-{step}"
+
+
+def milestone_file(step: int) -> str:
+    """Return the name of the journal's file that keeps the training state after `step` steps for the job's sponsor."""
+    return f"milestone-{step}"
 
 
 def step_file(step: int) -> str:
@@ -107,6 +114,21 @@ class Journal:
         """Return the step numbers for which the journal has a checkpoint, in ascending order."""
         return self._numbers("state")
 
+    def milestones(self) -> list[int]:
+        """Return the step numbers for which the journal keeps a state for the job's sponsor, in ascending order."""
+        return self._numbers("milestone")
+
+    def add_milestone(self, state: TrainState, spec: TrainingSpec) -> None:
+        """Save `state` for the job's sponsor if it is one of the job's milestones, and delete those that are too old.
+
+        The steps of `checkpoint` depend on timing. Those of milestones do not, so the sponsor can recompute them later.
+        """
+        count = kept_milestones(spec)
+        if count and state.step % milestone_spacing(spec) == 0:
+            self.write(milestone_file(state.step), state.buffers())
+            for step in self.milestones()[:-count]:
+                filesystem.discard(self.folder / milestone_file(step))
+
     def add_step(self, launch: int, views: Sequence[Entry], entry: Entry) -> None:
         """Store a step on which the trainers have agreed, with the lists of members needed to check their votes.
 
@@ -120,6 +142,7 @@ class Journal:
             entry: The step's record, votes and averaged gradient.
         """
         self._delete(state_file(step) for step in self.states() if step > entry.record.step)
+        self._delete(milestone_file(step) for step in self.milestones() if step > entry.record.step)
         self.add_proof(launch, views, entry)
 
     def add_proof(self, launch: int, views: Sequence[Entry], entry: Entry) -> None:
@@ -302,12 +325,14 @@ class JournalStatus(msgspec.Struct, frozen=True):
         launch: The run of the job's swarm, between restarts, to which its latest step belongs.
         steps: The number of steps that its journal reaches.
         states: The steps of its latest checkpoints.
+        milestones: The steps of the states that it keeps for the job's sponsor.
     """
 
     activity: PeerActivity = PeerActivity.SERVING
     launch: _Count = 0
     steps: _Count = 0
     states: Annotated[tuple[_Count, ...], msgspec.Meta(max_length=8)] = ()
+    milestones: Annotated[tuple[_Count, ...], msgspec.Meta(max_length=MILESTONES)] = ()
 
 
 class _Request(msgspec.Struct, frozen=True):
@@ -360,8 +385,8 @@ def serve_journal(
         if not admits(peer):
             raise MalformedFrameError("this journal is served only to the job's trainers and committee")
         if not request.name:
-            states = await serving.run(peer, journal.states)
-            current = msgspec.structs.replace(status(), states=tuple(states[-8:]))
+            states, milestones = await serving.run(peer, lambda: (journal.states()[-8:], journal.milestones()))
+            current = msgspec.structs.replace(status(), states=tuple(states), milestones=tuple(milestones))
             return Message(msgspec.msgpack.encode(current))
         size, data = await serving.run(peer, _read_range, journal.folder, request)
         await host.exchange.uploads.acquire(peer, len(data))
@@ -610,7 +635,7 @@ class PeerJournals:
 
         def has_it(status: JournalStatus) -> bool:
             is_near = step - _checkpoint_before(status, step) <= MAX_CHECKPOINT_LAG * checkpoint_interval(self._spec)
-            return step in status.states or (status.steps >= step and is_near)
+            return step in (*status.states, *status.milestones) or (status.steps >= step and is_near)
 
         async def fetch(peer: str) -> T:
             status = self.statuses.get(peer, JournalStatus())
@@ -619,7 +644,11 @@ class PeerJournals:
             base = _checkpoint_before(status, step)
             with filesystem.scratch_folder("download-", journal.folder.parent) as folder:
                 copy = Journal(folder)
-                if own and base < own[0] <= step:
+                if step in status.milestones:
+                    base = step
+                    await self._copy(peer, milestone_file(step), max_state_bytes(self._spec), copy)
+                    filesystem.replace(folder / milestone_file(step), folder / state_file(step))
+                elif own and base < own[0] <= step:
                     base, file = own
                     await asyncio.to_thread(shutil.copyfile, file, folder / state_file(base))
                 elif base:

@@ -112,6 +112,22 @@ async def network(folder: Path, program: Program, *journals: Journal) -> AsyncIt
         yield sources, peers
 
 
+async def test_the_latest_milestones_outlive_the_steps_that_led_to_them(tmp_path: Path, monkeypatch) -> None:
+    program = digits_program(steps=20, validation_split=0.1)
+    monkeypatch.setattr("hydra_node.runner.journal.kept_milestones", lambda _: 3)
+    journal, state, digests = Journal(tmp_path / "journal"), TrainState.initial(program), {}
+    for step in range(1, 16):
+        digests[step] = advance(journal, program, state, step)
+        journal.add_milestone(state, program.spec)
+    assert journal.milestones() == [10, 12, 14] and journal.rebuild(program, 10, digests[10]) is None
+    async with network(tmp_path, program, journal) as (sources, _):
+        assert await sources.download_state(program, 10, digests[10], Journal(tmp_path / "own" / "journal"))
+
+    state.step = 12
+    advance(journal, program, state, 12, branch=1)  # a restart replaces the later steps
+    assert journal.milestones() == [10, 12]
+
+
 async def test_a_state_is_downloaded_despite_peers_that_lie(
     tmp_path: Path, program: Program, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -290,6 +290,7 @@ def check(
     if not offer.is_stored:
         loaded.journal.add_step(offer.launch, follower.views, offer.entry)
     loaded.journal.checkpoint(follower.state, floor, checkpoint_interval(settings.spec), keep)
+    loaded.journal.add_milestone(follower.state, settings.spec)
     return AppliedStep(outcome, follower.state.digest())
 
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.ceilings import Ceilings
-from hydra_node.compute.spec import EngineSpec, SgdSpec, TrainingSpec, vector_format
+from hydra_node.compute.spec import MILESTONES, EngineSpec, SgdSpec, TrainingSpec, vector_format
 from hydra_node.p2p.node.peer import RELAY_SPEED
 from hydra_node.protocol.jobs import deterrence
 from hydra_node.protocol.jobs.certification_timing import (
@@ -33,6 +33,7 @@ PARAMETERS_PER_SECOND = 6e6  # the rate at which one process exchanges, hashes, 
 TIME_MARGIN = 4  # trainers and validators may be this much slower than the sponsor
 REPLAY_SHARE = 1 / 2  # of a window, for the replay of one accusation
 
+_MILESTONE_BYTES = 10**9
 _BACKLOG_BYTES = 1 << 30
 _MIN_BACKLOG_STEPS, _MAX_BACKLOG_STEPS = 4, 64
 _ACCUSATIONS = 4  # how many accusations a validator is expected to hold, or to judge in one round
@@ -135,12 +136,18 @@ def trainer_disk_bytes(spec: TrainingSpec, input_bytes: int) -> int:
 def validator_disk_bytes(spec: TrainingSpec, input_bytes: int) -> int:
     """Return a validator's peak disk use in a training job whose weights and data take `input_bytes`."""
     states = 5 + _ACCUSATIONS + backlog_steps(spec)  # accusations and drawn steps hold the state before them
+    states += kept_milestones(spec)
     uncertified_steps = 2 * max_segment_steps(spec)
     steps_between_checkpoints = max(16, 2 * max_segment_steps(spec))
     results = 2 * steps_between_checkpoints + uncertified_steps
     records = _record_bytes(spec, _LARGE_SWARM)
     inputs = input_bytes + spec.frozen_bytes  # with the file from which the weights are mapped
     return inputs + states * checkpoint_bytes(spec) + results * vector_format(spec).width + records
+
+
+def kept_milestones(spec: TrainingSpec) -> int:
+    """Return how many of a running job's latest milestones a validator keeps, for the sponsor to download and score."""
+    return max(1, min(_MILESTONE_BYTES // checkpoint_bytes(spec), MILESTONES)) if spec.validation_split else 0
 
 
 def backlog_steps(spec: TrainingSpec) -> int:

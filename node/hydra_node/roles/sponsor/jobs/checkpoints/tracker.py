@@ -1,6 +1,6 @@
 """Keep and measure the checkpoints of this machine's own job while it runs, and stop it once it no longer improves.
 
-Nobody else waits for any of this. If it fails or the machine is off, the curve merely has fewer points.
+Nobody else waits for any of this. If it fails or the machine is off, the curve has fewer points.
 
 `CheckpointFetcher` downloads the checkpoints from validators, which keep recent training states and the steps since.
 Only steps that validators have signed (*certified*) are taken, for which the sponsor already owes the pay. A state
@@ -120,7 +120,9 @@ class CheckpointFetcher:
         saved = await self._ask_for_saved_steps()
         steps = []
         if due <= head.step and not self._was_stalled:
-            steps = steps_to_try(due, head.step, saved, spacing=spacing, interval=checkpoint_interval(self.spec))
+            # Milestones come first, because another machine of the sponsor can find the same ones again.
+            steps = [step for step in range(due, head.step + 1, spacing) if step in saved]
+            steps += steps_to_try(due, head.step, saved, spacing=spacing, interval=checkpoint_interval(self.spec))
         if wants_head or self._was_stalled:
             steps.append(head.step)
         try:
@@ -165,7 +167,8 @@ class CheckpointFetcher:
         with contextlib.suppress(TimeoutError):  # those that have answered will do
             async with asyncio.timeout(STATUS_SECONDS):
                 await asyncio.gather(*map(self._journals.poll, validators.values()))
-        return {step for status in self._journals.statuses.values() for step in status.states}
+        statuses = self._journals.statuses.values()
+        return {step for status in statuses for step in (*status.states, *status.milestones)}
 
     async def _download(self, head: CertifiedHead, step: int, is_wanted: Callable[[], bool]) -> TrainState | None:
         def rebuild(copy: Journal) -> TrainState | None:
