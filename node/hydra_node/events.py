@@ -310,7 +310,7 @@ class ModelExported(Event, frozen=True, tag="model"):
         cid: The model's CID.
         file: The path to which the model was written.
         metrics: The "step", "loss", "samples" and any "accuracy" on the held-out rows, under the keys "before" and
-            "after" training. It is empty unless this machine has created the job.
+            "after" training. It is empty for another sponsor's job.
         step: The number of optimizer steps that led to the model.
         is_final: Whether the job's result is final. Until then, an audit may still find a false step.
         assessment: The fields of an `Assessment` as JSON values, if the model was compared with a baseline. If its

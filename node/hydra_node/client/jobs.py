@@ -28,8 +28,8 @@ class Job(EscrowHandle["Job"]):
 
         If the request named no model and training has not matched the baseline, a cheap scikit-learn model, the export
         holds the baseline instead. This works as soon as a checkpoint is kept, and the card says if the job is not
-        final yet. Only the machine that has created the job keeps checkpoints. Any other gets the last one, which
-        validators keep for 30 days.
+        final yet. Validators keep a job for 30 days. In that time, another machine with the sponsor's wallet recomputes
+        the checkpoints and gets the same model, and anybody else gets the last checkpoint.
 
         Args:
             out: A folder to create, or a .safetensors file for the weights alone.
@@ -37,6 +37,7 @@ class Job(EscrowHandle["Job"]):
 
         Raises:
             NoModelError: The job has no checkpoint, or none yet.
+            HydraError: The best checkpoint is lost and cannot be recomputed, or the checkpoints cannot be scored.
         """
         from hydra_node.roles.sponsor.jobs.export import export_model
 

@@ -7,10 +7,14 @@ trained model is exported if it scores at least as well, and if the rows also ru
 few rows or many disagreements, only a clear win does that.
 """
 
+import math
 from collections.abc import Sequence
+
+from scipy import stats
 
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.evaluation import groups, statistics
+from hydra_node.evaluation.curve import ValidationCurve
 from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction, Verdict, gives_one_answer
 from hydra_node.evaluation.results import Assessment, Baseline, Example, Slice, Validation
 
@@ -85,6 +89,54 @@ def assess(
         classes=classes,
         caveats=_find_caveats(validation, trained, baseline.score if baseline and exports_baseline else score),
         examples=examples,
+    )
+
+
+def assess_by_curve(validation: Validation, curve: ValidationCurve, checkpoint: str, failure: str) -> Assessment | None:
+    """Choose which model to export by the scores that were measured during training, because `assess` has failed.
+
+    These scores cannot be compared row by row, so the better one wins, and a tie goes to the baseline.
+
+    Args:
+        validation: The job's baseline, if it has one.
+        curve: The scores of the job's checkpoints.
+        checkpoint: The CID of the trained weights.
+        failure: Why the models could not be compared row by row.
+
+    Returns:
+        None if the score of either model is unknown.
+    """
+    point = curve.point_of(checkpoint)
+    scored = curve.score_at(point) if point else None
+    baseline = validation.baseline
+    start = curve.score_at(curve.points[0]) if curve.points and not curve.points[0].step else None
+    rival = (baseline.metric, baseline.held_out) if baseline else start
+    if scored is None or rival is None or scored[0] is not rival[0]:
+        return None
+    (metric, score), (_, reference) = scored, rival
+    difference = score.value - reference.value
+    gain = metric.sign * difference
+    widths = [each.high - each.low for each in (score, reference) if each.high is not None and each.low is not None]
+    margin = math.hypot(*widths) / 2 * math.sqrt(statistics.SELECTION_VARIANCE) if len(widths) == 2 else None
+    p_value = (
+        float(2 * stats.norm.sf(abs(difference) / margin * stats.norm.ppf((1 + statistics.CONFIDENCE) / 2)))
+        if margin
+        else 1.0
+    )
+    verdict = Verdict.WITHIN_CHANCE
+    if p_value <= statistics.SIGNIFICANCE:
+        verdict = Verdict.BETTER if gain > 0 else Verdict.WORSE
+    prefers_baseline = gain <= 0 if baseline else gain < 0
+    name = "the baseline" if baseline else "the untrained model"
+    caveat = f"the comparison with {name} has failed ({failure}), so the scores from training have decided"
+    return Assessment(
+        metric=metric,
+        trained=score,
+        change=Change(reference, difference, margin, p_value, verdict),
+        baseline=baseline,
+        prefers_baseline=prefers_baseline,
+        exports_baseline=prefers_baseline and validation.may_export_baseline,
+        caveats=[caveat, *filter(None, [validation.caveat])],
     )
 
 

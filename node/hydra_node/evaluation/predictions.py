@@ -3,6 +3,7 @@
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
@@ -31,6 +32,8 @@ _BATCH_VALUES = 512  # the tokens that a classifier reads at once. A photo excee
 _TYPES = {"int32": torch.int64, "float32": torch.float32}
 _OPENING_TOKENS = 16  # of a plain text, which serve as the prompt of an example
 _GENERATED_TOKENS = 40
+
+_Batch = dict[str, Tensor]
 
 KnownRecipe = NetworkRecipe | TransformersRecipe
 """The description of a model that Hydra can run on rows by itself: a built-in network or a transformers model.
@@ -73,6 +76,38 @@ def predict(
         if isinstance(recipe, NetworkRecipe):
             return list(predict_with_network(builtin.load_network(folder), recipe, rows, labels[0]))
         return _run_transformers(folder, recipe, rows, labels, baseline_model, generations=generations)
+
+
+def predict_samples(
+    folder: Path, recipe: KnownRecipe, rows: Iterable[Sequence[Row]], *, generations: int = 0
+) -> list[Prediction]:
+    """Run a job's trained or untrained model like `predict`, given the job's stored samples of each of the `rows`.
+
+    Validators keep these samples, so the sponsor's own dataset is not needed. The model must not be one for speech.
+    """
+    with torch.no_grad():
+        if isinstance(recipe, NetworkRecipe):
+            return list(_run_network_on_samples(builtin.load_network(folder), recipe, (first for [first] in rows)))
+        with _open_runner(folder, recipe) as runner:
+            stored = ([*map(runner.batch_of, samples)] for samples in _in_order(rows))
+            if recipe.task.generates:
+                return runner.score_texts(stored, generations)
+            names = runner.preprocessor.model.config.id2label
+            return runner.classify(((names[int(batch["label"])], batch) for batch, *_ in stored), None)
+
+
+def _in_order(rows: Iterable[Sequence[Row]]) -> Iterator[list[Row]]:
+    """Yield each row's stored samples as they were encoded: in the order of its text, and without padded labels."""
+    for samples in rows:
+        ordered = sorted(samples, key=lambda sample: sample["part"])
+        yield [sample | {"label": sample["label"][: len(sample["input"])]} for sample in ordered]
+
+
+def _run_network_on_samples(module: nn.Module, recipe: NetworkRecipe, samples: Iterator[Row]) -> Iterator[Prediction]:
+    [label] = with_role(recipe.columns, "label")
+    while batch := list(islice(samples, _BATCH_ROWS)):
+        answers = builtin.predict_features(module, recipe, np.stack([sample["input"] for sample in batch]))
+        yield from _score_labels(answers, [{label.name: sample["label"]} for sample in batch], label)
 
 
 def predict_with_network(
@@ -125,24 +160,42 @@ def _run_transformers(
     generations: int,
 ) -> list[Prediction]:
     from hydra_node.compute.pretrained import translate_library_errors  # importing transformers takes seconds
-    from hydra_node.models.huggingface import base_model, finetuning
 
-    def ignore(_decision: str) -> None:
-        """The sponsor saw these notes when the job was planned."""
-
-    # The folder may be a stranger's. This refuses what `--model` refuses, such as an adapter that imports a module.
-    base_model.locate(str(folder), ignore)
-    model = base_model.load(folder, recipe.task, labels=(), seed=0, note=ignore).eval()
     if recipe.task is Task.TRANSCRIPTION:
+        model = _load_transformers(folder, recipe)
         with translate_library_errors("transcribe the rows"):
             return list(_transcribe(model, folder, recipe, rows))
-    options = TrainingOptions()  # the export holds the job's limits
-    preprocessor = finetuning.preprocessor_of(recipe.task)(model, folder, recipe.columns, options, ignore)
-    with translate_library_errors("run the model on the rows"):
-        runner = _Runner(preprocessor, preprocessor.prepare())
+    with _open_runner(folder, recipe) as runner:
         if recipe.task.generates:
-            return [runner.score_text(row, generates=index < generations) for index, row in enumerate(rows)]
-        return runner.classify(rows, labels[0], baseline_model)
+            return runner.score_texts(([*runner.encode(row)] for row in rows), generations)
+        name = labels[0].name
+        # A row's own class may be one that the model lacks.
+        encoded = ((label_of(labels[0], row[name]), next(runner.encode(row | {name: 0}), None)) for row in rows)
+        return runner.classify(encoded, baseline_model)
+
+
+def _ignore(_decision: str) -> None:
+    """Drop a note that the sponsor saw when the job was planned."""
+
+
+def _load_transformers(folder: Path, recipe: TransformersRecipe) -> Any:
+    from hydra_node.models.huggingface import base_model
+
+    # The folder may be a stranger's. This refuses what `--model` refuses, such as an adapter that imports a module.
+    base_model.locate(str(folder), _ignore)
+    return base_model.load(folder, recipe.task, labels=(), seed=0, note=_ignore).eval()
+
+
+@contextmanager
+def _open_runner(folder: Path, recipe: TransformersRecipe) -> Iterator["_Runner"]:
+    from hydra_node.compute.pretrained import translate_library_errors
+    from hydra_node.models.huggingface import finetuning
+
+    model = _load_transformers(folder, recipe)
+    options = TrainingOptions()  # the export holds the job's limits
+    preprocessor = finetuning.preprocessor_of(recipe.task)(model, folder, recipe.columns, options, _ignore)
+    with translate_library_errors("run the model on the rows"):
+        yield _Runner(preprocessor, preprocessor.prepare())
 
 
 def _transcribe(model: Any, folder: Path, recipe: TransformersRecipe, rows: Iterable[Row]) -> Iterator[Prediction]:
@@ -171,18 +224,20 @@ class _Runner:
     preprocessor: Any
     feeds: Sequence[Feed]
 
-    def classify(self, rows: Iterable[Row], label: Column, baseline_model: BaselineModel | None) -> list[Prediction]:
+    def classify(
+        self, rows: Iterable[tuple[str | float, _Batch | None]], baseline_model: BaselineModel | None
+    ) -> list[Prediction]:
         """Predict each row's class with the model's own output layer, or with a `baseline_model` on its embedding.
 
+        A row is given as its true class and its sample, which is None if the model cannot read the row.
         Samples of equal length run together, since a single short text takes mostly the time to read the weights.
         """
         truths = []
         answers: dict[int, str | float] = {}
-        waiting = defaultdict[int, dict[int, dict[str, Tensor]]](dict)  # samples by their size, and then by their row
-        for index, row in enumerate(rows):
-            truths.append(label_of(label, row[label.name]))
-            # The row's own class may be one that the model lacks.
-            if sample := next(self._batches(row | {label.name: 0}), None):
+        waiting = defaultdict[int, dict[int, _Batch]](dict)  # samples by their size, and then by their row
+        for index, (truth, sample) in enumerate(rows):
+            truths.append(truth)
+            if sample:
                 size = sample["input"].numel()
                 waiting[size][index] = sample
                 if size * len(waiting[size]) >= _BATCH_VALUES:
@@ -191,9 +246,7 @@ class _Runner:
             answers |= self._answer(samples, baseline_model)
         return [predict_label(answers[row], truth) if row in answers else UNSCORED for row, truth in enumerate(truths)]
 
-    def _answer(
-        self, samples: dict[int, dict[str, Tensor]], baseline_model: BaselineModel | None
-    ) -> dict[int, str | float]:
+    def _answer(self, samples: dict[int, _Batch], baseline_model: BaselineModel | None) -> dict[int, str | float]:
         """Return the predicted class for each of some samples of equal shape, under the same keys."""
         from hydra_node.models.huggingface.base_model import backbone_of
         from hydra_node.models.huggingface.warm_start import average_positions
@@ -208,9 +261,12 @@ class _Runner:
             answers = baseline_model.predict(average_positions(hidden[0], None).float().numpy())
         return dict(zip(samples, answers, strict=True))
 
-    def score_text(self, row: Row, *, generates: bool) -> Prediction:
+    def score_texts(self, rows: Iterable[Sequence[_Batch]], generations: int) -> list[Prediction]:
+        """Score a language model on the samples of each row. It also writes a text for the first `generations` rows."""
+        return [self._score_text(batches, generates=index < generations) for index, batches in enumerate(rows)]
+
+    def _score_text(self, batches: Sequence[_Batch], *, generates: bool) -> Prediction:
         """Count the bits that a language model needs for a row's response or text, and the bytes of that."""
-        batches = list(self._batches(row))
         nats = sum(float(self.preprocessor.loss(self.preprocessor.model, batch)["loss"]) for batch in batches)
         if not math.isfinite(nats):
             raise UnsupportedModelError("the model's output is not finite", remedy="train it with a lower `lr`")
@@ -219,7 +275,7 @@ class _Runner:
         scored = Prediction(nats / math.log(2), len(self._decode(targets).encode()))
         return self._with_generation(scored, batches[0]) if generates and batches else scored
 
-    def _with_generation(self, scored: Prediction, batch: dict[str, Tensor]) -> Prediction:
+    def _with_generation(self, scored: Prediction, batch: _Batch) -> Prediction:
         """Let the model continue a sample's prompt or, in a plain text, its first words."""
         tokens = batch["input"][0].tolist()
         labels = batch["label"][0].tolist()
@@ -245,8 +301,14 @@ class _Runner:
         tokenizer = self.preprocessor.processor
         return str(tokenizer.decode(tokens, skip_special_tokens=True, clean_up_tokenization_spaces=False))
 
-    def _batches(self, row: Row) -> Iterator[dict[str, Tensor]]:
-        for sample in self.preprocessor.encode(row):
-            yield {
-                each.name: torch.tensor(np.array([sample[each.name]]), dtype=_TYPES[each.dtype]) for each in self.feeds
-            }
+    def encode(self, row: Row) -> Iterator[_Batch]:
+        """Yield each sample that the model's preprocessor makes of a row, as a batch of one."""
+        return map(self.batch_of, self.preprocessor.encode(row))
+
+    def batch_of(self, sample: Row) -> _Batch:
+        """Return a batch of one sample. A stored sample holds a single number as an array, which is undone."""
+        batch = {}
+        for feed in self.feeds:
+            values = torch.tensor(np.array([sample[feed.name]]), dtype=_TYPES[feed.dtype])
+            batch[feed.name] = values if feed.is_sequence else values.view(1, *feed.shape)
+        return batch

@@ -42,12 +42,13 @@ class Baseline(msgspec.Struct, frozen=True, kw_only=True):
 class Validation(msgspec.Struct, frozen=True, kw_only=True):
     """The held-out rows and the baseline against which a job's model will be judged, prepared when the job is planned.
 
-    It stays on the sponsor's machine.
+    The sponsor's machine keeps it, and the job publishes the part that quotes no data.
 
     Attributes:
         samples: The number of the job's validation samples. A long text gives several.
         dataset: The CID of the sponsor's dataset. Empty for the samples of a sponsor's own module.
         rows: The indices of the held-out rows in that dataset on which the model is assessed.
+        positions: For each of `rows`, the indices of its samples among those of the job. Empty for speech.
         design_effect: How many times copies among these rows multiply the variance of a score.
         share: The sponsor's `validation_split`, or None for the default.
         speakers: For speech, the number of speakers of whom the job trains on no recording.
@@ -62,6 +63,7 @@ class Validation(msgspec.Struct, frozen=True, kw_only=True):
     samples: int = 0
     dataset: str = ""
     rows: tuple[int, ...] = ()
+    positions: tuple[tuple[int, ...], ...] = ()
     design_effect: float = 1.0
     share: float | None = None
     speakers: int = 0

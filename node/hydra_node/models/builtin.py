@@ -151,6 +151,7 @@ def draft(
         provenance={"description": network.value, "dataset": str(data.cid), "data_terms": data.lineage.terms},
         recipe=recipe,
         split=dataclasses.replace(split, validation=scored),
+        sample_rows=ordered.rows,
     )
 
 
@@ -229,9 +230,16 @@ def features_of(recipe: NetworkRecipe, rows: Sequence[Row]) -> NDArray[np.float3
 
 def predict_rows(module: nn.Module, recipe: NetworkRecipe, rows: Sequence[Row]) -> list[str] | list[float]:
     """Run a built-in `mlp` or `cnn` in eval mode on dataset `rows`, and return each predicted class name or number."""
+    return predict_features(module, recipe, features_of(recipe, rows))
+
+
+def predict_features(
+    module: nn.Module, recipe: NetworkRecipe, features: NDArray[np.float32]
+) -> list[str] | list[float]:
+    """Run a built-in network like `predict_rows`, on rows that `features_of` has encoded."""
     with torch.no_grad():
         forward = module.unscaled_outputs if isinstance(module, TableNetwork) else module
-        outputs = forward(torch.from_numpy(features_of(recipe, rows)))
+        outputs = forward(torch.from_numpy(features))
     if not recipe.output_scaling:
         names = class_names(recipe.columns)
         return [names[index] for index in outputs.argmax(dim=1)]

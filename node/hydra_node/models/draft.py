@@ -6,7 +6,7 @@ gradients do not depend on the versions of tokenizers and image codecs, and inva
 
 import contextlib
 from array import array
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, NamedTuple
@@ -76,6 +76,7 @@ class Draft:
             constant gives all tokens the same weight, however a step is divided among trainers.
         files: Further files that an export needs, such as a config and a tokenizer, by name.
         split: Which of the sponsor's rows are held out. Its `validation` has only the rows that the job scores.
+        sample_rows: For each sample in `dataset`, the index of the sponsor's row from which it was made.
         embeddings: For a pretrained classifier, what it computes for some of the sponsor's rows before training.
         other_sizes: For speech, estimates of the time and memory with each usual size of Whisper.
     """
@@ -93,6 +94,7 @@ class Draft:
     targets_per_sample: float = 1.0
     files: Mapping[str, bytes] = field(default_factory=dict)
     split: Split | None = None
+    sample_rows: Iterable[int] = ()
     embeddings: FrozenEmbeddings | None = None
     other_sizes: Sequence[ModelSize] = ()
 

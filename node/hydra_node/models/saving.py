@@ -27,6 +27,8 @@ from hydra_node.system.allocator import infrequent_garbage_collection
 from hydra_node.system.sandbox.confinement import SandboxGrant
 from hydra_node.system.sandbox.process import CallLimits, SandboxFailedError, call_once, start_in_advance
 
+VALIDATION_FILE = "validation.msgpack"
+"""The file in a job's program that holds the baseline. It plays no part in training, and is not exported."""
 REBUILDING_SECONDS = 300  # and one more for each megabyte of weights
 _REBUILDING_BYTES = 3 * 10**9  # for the libraries
 _REBUILDING_COPIES = 4  # of the weights
@@ -75,7 +77,8 @@ def _rebuild_in(
     grant = SandboxGrant(folder=folder)
     if not is_own and extras.installed(extras.Extra.SPONSOR):  # the imports take as long as all the rest
         start_in_advance(grant, __name__, "hydra_node.models.huggingface.rebuilding", "transformers.modeling_utils")
-    files = {name: program.files[name].read_bytes() for name in program.extra_files() if name != RECIPE_FILE}
+    names = (name for name in program.extra_files() if name not in (RECIPE_FILE, VALIDATION_FILE))
+    files = {name: program.files[name].read_bytes() for name in names}
     tensors = folder / "traced.safetensors"
     _save_as_stored(_state(program, parameters), tensors)
     rebuild = partial(_rebuild, recipe, files, str(tensors.absolute()), str(folder.absolute()))

@@ -64,21 +64,23 @@ class KeptCheckpoints:
 
         return TrainState.from_bytes(program, np.fromfile(self.path(step), np.uint8).data)
 
-    def read_parameters(self, program: ProgramLayout, step: int) -> Vector:
-        """Return the trainable weights after `step` steps; for step 0, the program's initial ones.
+    def load_intact(self, program: ProgramLayout, step: int) -> TrainState:
+        """Read the whole training state after `step` steps, and check it against the digest that was saved with it.
 
         Raises:
-            InvalidStateError: The checkpoint is missing, or does not match the digest that was saved with it.
+            InvalidStateError: The checkpoint is missing or damaged.
         """
         from hydra_node.compute.engine.state import InvalidStateError
 
-        if step == 0:
-            return program.read_parameters()
         with contextlib.suppress(FileNotFoundError, InvalidStateError):
             state = self.load(program, step)
-            if state.digest() == self._digest_file(step).read_bytes():
-                return state.parameters
+            if state.step == step and state.digest() == self._digest_file(step).read_bytes():
+                return state
         raise InvalidStateError(f"{self.path(step)} is missing or damaged", remedy="delete it, and try again")
+
+    def read_parameters(self, program: ProgramLayout, step: int) -> Vector:
+        """Return the trainable weights after `step` steps; for step 0, the initial ones. Raises InvalidStateError."""
+        return self.load_intact(program, step).parameters if step else program.read_parameters()
 
     def add(self, state: TrainState) -> None:
         """Save a training state atomically as the checkpoint of its step, together with its digest."""

@@ -29,6 +29,7 @@ from hydra_node.runner.checkpoints import KeptCheckpoints
 CHECKPOINT_SECONDS = 60.0
 PROGRESS_SECONDS = 5.0
 DIVERGED_STEPS = 20  # in a row without a finite loss; fewer may be bad batches, whose gradients count as zero
+RESUME_FOLDER = "resume"
 _TRAINER = "local"
 
 Observer = Callable[[FlatModel, TrainState], bool]
@@ -99,7 +100,7 @@ def train_alone(
         InsufficientMemoryError: The model does not fit on this machine.
         HydraError: Training has diverged.
     """
-    saved = KeptCheckpoints(folder / "resume")
+    saved = KeptCheckpoints(folder / RESUME_FOLDER)
     program = open_program(ipfs, spec)
     samples, _ = open_samples(ipfs, program).split(spec)
     model = profiler.build_model_within_memory(program, vectors=STATE_VECTORS + 1, threads=threads)
@@ -148,7 +149,7 @@ def _load(saved: KeptCheckpoints, model: Model) -> TrainState:
     if not steps:
         return TrainState.start(model.program.spec, model)
     try:
-        return saved.load(model.program, steps[-1])
+        return saved.load_intact(model.program, steps[-1])
     except InvalidStateError as error:
         raise HydraError(
             f"cannot resume from {saved.folder}: {error.what}", remedy="delete it to start over"

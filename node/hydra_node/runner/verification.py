@@ -148,6 +148,20 @@ class CertifiedJob:
         spec, _ = load_spec(client, ipfs, job_id, tag=tag)
         pin_inputs(ipfs, spec, tag)
         model, samples = sandbox.open(ipfs, spec, WorkerOptions(threads=threads))
+        return cls.of(client, ipfs, job_id, model, samples, spec=spec)
+
+    @classmethod
+    def of(
+        cls,
+        client: ChainClient,
+        ipfs: IpfsClient,
+        job_id: int,
+        model: Model,
+        samples: SampleSource,
+        *,
+        spec: TrainingSpec,
+    ) -> Self:
+        """Read the certificates of a job whose `model` and training `samples` the caller has opened. Blocking."""
         head = certified_head_of(client.history, job_id)
         swarms = {launch: swarm_id(client, job_id, launch) for launch in range(1, head.launch + 1)}
         return cls(spec, model, samples, head, enrollment_of(client, job_id).wallets, swarms, ipfs)

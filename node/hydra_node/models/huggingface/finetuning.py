@@ -159,6 +159,7 @@ def draft(
         files=files,
         other_sizes=compare_sizes(model.config) if task is Task.TRANSCRIPTION else (),
         split=replace(split, validation=scored[np.isin(scored, ordered.rows)]),  # the model may have skipped some
+        sample_rows=ordered.rows,
     )
     if from_scratch or task.traits.label_kind != "category":
         return drafted

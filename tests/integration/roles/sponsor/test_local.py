@@ -59,7 +59,7 @@ def test_a_local_run_exports_and_evaluates_a_model_and_keeps_nothing(newcomer, t
     assert predictions(tmp_path / "out", [{"x": 2, "y": 1, "region": "north"}]) == ["yes"]
     card = (tmp_path / "out" / "README.md").read_text()
     assert any("worst class with 10+ rows: " in each.message for each in seen)
-    assert "own machine" in card and "hydra-node job" not in card and "None" not in card
+    assert "own machine" in card and "hydra-node job" not in card and "None" not in card.partition("```")[0]
     assert [each.steps for each in seen if isinstance(each, events.Progress)][-1] == 40
     assert not [each for each in newcomer.config.home.rglob("*") if each.is_file()]
 

@@ -20,10 +20,10 @@ from hydra_node.evaluation.curve import (
 from hydra_node.evaluation.validation_text import describe_results
 from hydra_node.protocol.jobs.certified_head import Certification, CertifiedHead
 from hydra_node.roles.sponsor.jobs.checkpoints import tracker
+from hydra_node.roles.sponsor.jobs.checkpoints.choice import choose_step
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder, RunTask
 from hydra_node.roles.sponsor.jobs.checkpoints.tracker import ends_soon, should_cancel, steps_to_try
 from hydra_node.roles.sponsor.jobs.follow import ModelExporter
-from hydra_node.roles.sponsor.jobs.trained_model import choose_step
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from tests.support.training.programs import digits_program, digits_spec
 
@@ -65,10 +65,10 @@ def test_a_job_with_seconds_to_go_is_left_to_finish(seconds, notice, finishes):
     assert ends_soon([(10, 0), (30, 1), (50, seconds)], steps=100, notice_seconds=notice) == finishes
 
 
-def test_an_export_takes_the_best_of_what_is_there():
+def test_an_export_takes_the_best_step_even_if_its_checkpoint_is_gone():
     curve = curve_of([9, 1, 2, 3])
     assert choose_step(curve, [0, 10, 20, 30, 40]) == 10
-    assert choose_step(curve, [0, 20, 30]) == 20
+    assert choose_step(curve, [0, 20, 30]) == 10  # which has to be recomputed
     assert choose_step(curve, [0, 10, 30], wanted=30) == 30
     assert choose_step(curve_of([9]), [0, 10, 20]) == 20
     with pytest.raises(InvalidOptionError, match="one of 0, 10"):

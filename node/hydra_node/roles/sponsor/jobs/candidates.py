@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,12 +14,11 @@ from hydra_node.compute.engine.program import Program
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.datasets import sharded
-from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.splitting import split_dataset
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.metrics import Metric
-from hydra_node.evaluation.results import Assessment
-from hydra_node.events import report_stage, with_progress
+from hydra_node.evaluation.results import Assessment, Validation
+from hydra_node.events import report_stage
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported.baseline_model import BASELINE_FILE, BaselineMethod, BaselineModel
@@ -32,8 +30,6 @@ from hydra_node.system import filesystem
 
 if TYPE_CHECKING:
     from hydra_node.evaluation.comparison import Contender
-
-_FURTHER_ROWS = 100
 
 _log = logging.getLogger(__name__)
 
@@ -96,21 +92,25 @@ class ExportCandidates:
     def assessment(self) -> Assessment | None:
         """The comparison of the trained model with the baseline on the held-out rows. It is computed once.
 
-        It is None if another machine has planned the job, if no rows were held out, if the model is the sponsor's own
-        module, or if the comparison has failed.
+        If that comparison fails, the scores that were measured during training decide, and a caveat says so. The result
+        is None for a stranger's job, if no rows were held out, or if the model is the sponsor's own module.
+
+        Raises:
+            HydraError: The baseline may be exported, but nothing tells which of the two models is better.
         """
         checkpoint = str(self.trained.checkpoint)
+        validation = self.trained.validation
+        may_export_baseline = bool(validation and validation.may_export_baseline) and not self.wants_trained
         found = records.load_assessment(self.home, checkpoint) if self.home else None
         if found is None:
             try:
                 found = self._assess()
-            except HydraError as error:  # the sponsor has paid for the trained model, and must still get it
-                _log.warning("taking the trained model, since it cannot be compared with the baseline: %s", error)
-            if found and self.home:
-                records.save_assessment(self.home, checkpoint, found)
+            except (HydraError, OSError, MemoryError) as error:
+                found = self._assess_by_curve(error, is_required=may_export_baseline)  # not cached, so it is retried
+            else:
+                if found and self.home:
+                    records.save_assessment(self.home, checkpoint, found)
         # A job that names its model can reach the same checkpoint as one that does not, and then finds its record.
-        validation = self.trained.validation
-        may_export_baseline = bool(validation and validation.may_export_baseline) and not self.wants_trained
         return found and msgspec.structs.replace(found, exports_baseline=found.prefers_baseline and may_export_baseline)
 
     @property
@@ -175,23 +175,40 @@ class ExportCandidates:
         if isinstance(recipe, ModuleRecipe):
             return None
         from hydra_node.evaluation.assessment import EXAMPLES, assess
-        from hydra_node.evaluation.predictions import metric_of, predict  # imports torch
+        from hydra_node.evaluation.held_out import HeldOutRows  # imports torch
+        from hydra_node.evaluation.predictions import metric_of
 
-        data = sharded.open_dataset(self.ipfs, Cid.parse(validation.dataset))
-        rows = with_progress(data.read(validation.rows), len(validation.rows), "testing the trained model")
-        trained = predict(self.trained_folder, recipe, rows, generations=EXAMPLES)
+        rows = HeldOutRows.open(self.ipfs, self.trained.spec, recipe, validation)
+        trained = rows.predict(self.trained_folder, "the trained model", EXAMPLES)
         reference = list(validation.baseline_predictions)
         if not validation.baseline:
-            rows = with_progress(data.read(validation.rows), len(validation.rows), "testing the untrained model")
-            reference = predict(self.baseline_folder, recipe, rows, generations=EXAMPLES)
+            reference = rows.predict(self.baseline_folder, "the untrained model", EXAMPLES)
         further = []
-        truths = {each.truth for each in trained if each.size}
-        if metric_of(recipe) is Metric.ACCURACY and len(truths) == 1:
-            # Such rows cannot expose a model that knows only their class.
-            [label] = with_role(recipe.columns, "label")
-            others = (row for row in data if label.names[row[label.name]] not in truths)
-            further = predict(self.trained_folder, recipe, islice(others, _FURTHER_ROWS))
-        return assess(metric_of(recipe), validation, trained, reference, further)
+        if metric_of(recipe) is Metric.ACCURACY and len({each.truth for each in trained if each.size}) == 1:
+            further = rows.predict_other_classes(self.trained_folder)
+        assessment = assess(metric_of(recipe), validation, trained, reference, further)
+        if assessment is None:
+            raise HydraError("no held-out row can be scored")
+        return assessment
+
+    def _assess_by_curve(self, error: Exception, *, is_required: bool) -> Assessment | None:
+        """Compare the two models by their known scores, after `_assess` has raised `error`."""
+        from hydra_node.evaluation.assessment import assess_by_curve
+
+        trained = self.trained
+        cause = error.what if isinstance(error, HydraError) else getattr(error, "strerror", None) or repr(error)
+        _log.warning("cannot compare the trained model with the baseline: %s", cause)
+        failure = " ".join(cause.replace(str(Path.home()), "~").split())  # a model's card gets published
+        found = assess_by_curve(trained.validation or Validation(), trained.curve, str(trained.checkpoint), failure)
+        if found is None and is_required:
+            other_way = "name a .safetensors file as --out, for its weights"
+            if trained.job_id:
+                other_way = f"run: hydra-node job export {trained.job_id} --step {trained.step} --out FOLDER"
+            raise HydraError(
+                f"cannot tell whether the trained model or the baseline is better: {cause}",
+                remedy=f"repeat the command, which trains nothing again; to get the trained model, {other_way}",
+            ) from error
+        return found
 
     def _save(self, name: str, parameters: Vector | None) -> Path:
         """Create a folder with the job's recipe and, if there are `parameters`, the job's model with those."""

@@ -73,7 +73,7 @@ def evaluate_models(
                 if isinstance(model, Path):
                     sources.append(model)
                     continue
-                trained = await find_model(session.reader, ipfs, home, model)
+                trained = await find_model(session, ipfs, model, report)
                 # A baseline is fitted on the held-out rows too, so only trained models can be compared on those.
                 candidates = open_candidates(ipfs, trained, home, wants_trained=bool(holdout.only_rows))
                 sources.append(stack.enter_context(candidates))

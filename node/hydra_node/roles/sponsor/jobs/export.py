@@ -13,7 +13,7 @@ import msgspec
 
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.inputs import open_program
-from hydra_node.errors import InvalidOptionError, UnsupportedModelError
+from hydra_node.errors import HydraError, InvalidOptionError, UnsupportedModelError
 from hydra_node.evaluation import outcome_text
 from hydra_node.evaluation.curve import Metrics
 from hydra_node.evaluation.results import Assessment, Outcome
@@ -148,7 +148,7 @@ def export_model(session: Session, number: int, path: Path, step: int | None = N
     async def download(report: Listener) -> ModelExported:
         report(Busy("waiting for the model"))
         async with WalletNode(session).guest(client) as host:
-            trained = await find_model(client, host.ipfs, session.config.home, number, step)
+            trained = await find_model(session, host.ipfs, number, report, step)
             wants_trained = step is not None or is_weights_file(path)
             with open_candidates(host.ipfs, trained, session.config.home, wants_trained=wants_trained) as candidates:
                 return await export_found(session, candidates, path, report)
@@ -185,13 +185,20 @@ def load_outcome(home: Path, candidates: ExportCandidates) -> Outcome | None:
     return outcome if outcome and outcome.is_baseline == is_baseline else None
 
 
-def rewrite_card(home: Path, ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> None:
-    """Write the model card in an exported `folder` anew, as when the job has since been settled. Blocking.
+def rewrite_card(home: Path, ipfs: IpfsClient, trained: TrainedModel, exported: ModelExported) -> None:
+    """Write the model card of an `exported` folder anew, as when the job has since been settled. Blocking.
 
     `trained` must be the checkpoint that was exported there.
+
+    Raises:
+        HydraError: The comparison with the baseline had failed, and now chooses the other model.
     """
-    with open_candidates(ipfs, trained, home) as candidates, atomic_write(folder / CARD_FILE) as file:
-        file.write(_card(candidates, load_outcome(home, candidates)))
+    with open_candidates(ipfs, trained, home) as candidates:
+        if candidates.exports_baseline != bool(exported.assessment and exported.assessment["exports_baseline"]):
+            remedy = f"run: hydra-node job export {trained.job_id} --out FOLDER"
+            raise HydraError("the comparison with the baseline now chooses the other model", remedy=remedy)
+        with atomic_write(Path(exported.file) / CARD_FILE) as file:
+            file.write(_card(candidates, load_outcome(home, candidates)))
 
 
 def load_into(session: Session, number: int, model: nn.Module) -> None:
@@ -201,9 +208,9 @@ def load_into(session: Session, number: int, model: nn.Module) -> None:
     client = session.reader
     client.history.refresh()
 
-    async def fetch(_report: Listener) -> Mapping[str, Any]:
+    async def fetch(report: Listener) -> Mapping[str, Any]:
         async with WalletNode(session).guest(client) as host:
-            trained = await find_model(client, host.ipfs, session.config.home, number)
+            trained = await find_model(session, host.ipfs, number, report)
             program = await asyncio.to_thread(open_program, host.ipfs, trained.spec)
             return program.unflatten(await asyncio.to_thread(read_trained, host.ipfs, trained, program))
 

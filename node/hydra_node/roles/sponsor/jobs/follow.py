@@ -165,7 +165,7 @@ class ModelExporter:
             return
         report(Busy("waiting for the model"))
         home = self.session.config.home
-        trained = await find_model(self.session.reader, ipfs, home, number)
+        trained = await find_model(self.session, ipfs, number, report)
         with open_candidates(ipfs, trained, home, wants_trained=export.is_weights_file(self.out)) as candidates:
             self._exported = await export.export_found(self.session, candidates, self.out, report)
         self._card = _read_card(self.out)
@@ -181,10 +181,10 @@ class ModelExporter:
             return
         home = self.session.config.home
         try:
-            trained = await find_model(self.session.reader, ipfs, home, number, self._exported.step)
+            trained = await find_model(self.session, ipfs, number, report, self._exported.step)
             is_untouched = self._card and self._card == _read_card(self.out)  # its owner may have edited or moved it
             if is_untouched and str(trained.checkpoint) == self._exported.cid:
-                await asyncio.to_thread(export.rewrite_card, home, ipfs, trained, self.out)
+                await asyncio.to_thread(export.rewrite_card, home, ipfs, trained, self._exported)
                 report(Note(f"{self.out / export.CARD_FILE} now has the result of the audit"))
             best = trained.curve.best
             if best and best.step > trained.step:  # it was certified during the notice

@@ -14,7 +14,7 @@ from hydra_node.system.terminal import pluralize
 
 
 def require_outside_data(test: str, sources: Iterable[str]) -> None:
-    """Raise InvalidOptionError for a test set in a folder of the training data. It would be trained on and published."""
+    """Raise InvalidOptionError for a test set inside a folder of the training data, where it would be trained on."""
     if any(_resolved(source) in _resolved(test).parents for source in sources):
         raise _part_of_the_data(test)
 

@@ -17,7 +17,7 @@ import msgspec
 from filelock import FileLock, Timeout
 
 from hydra_node.compute.engine.model import FlatModel
-from hydra_node.compute.engine.state import TrainState, checkpoint_buffers
+from hydra_node.compute.engine.state import InvalidStateError, TrainState, checkpoint_buffers
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec, parse
 from hydra_node.errors import HydraError, InvalidOptionError
@@ -25,9 +25,11 @@ from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
 from hydra_node.evaluation.curve import checkpoint_spacing
 from hydra_node.evaluation.validation_text import NO_IMPROVEMENT, validation_event
 from hydra_node.events import Busy, Listener, ModelExported, Note, Notice, Plan, Topic
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor.jobs import export, plan_report
 from hydra_node.roles.sponsor.jobs.candidates import open_candidates
+from hydra_node.roles.sponsor.jobs.checkpoints.choice import choose_step, store_kept
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.roles.sponsor.jobs.inputs import (
     check_out,
@@ -38,9 +40,9 @@ from hydra_node.roles.sponsor.jobs.inputs import (
 )
 from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest, PaymentOptions
-from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, choose_step, store_kept
+from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 from hydra_node.runner.checkpoints import KeptCheckpoints
-from hydra_node.runner.local_training import run_stoppable, train_alone
+from hydra_node.runner.local_training import RESUME_FOLDER, run_stoppable, train_alone
 from hydra_node.session import config
 from hydra_node.session.operation import report_if_canceled
 from hydra_node.session.session import Session
@@ -120,16 +122,24 @@ def _train(
         report(validation_event(curve, curve.points[-1], job=None))
         return stops_early and curve.has_plateaued
 
+    if validation.samples and not folder.curve().points:  # without the scores so far, a run cannot find its best step
+        filesystem.discard(path / RESUME_FOLDER)
     last = train_alone(ipfs, spec, path, threads, report, should_stop=should_stop)
     if last.step < spec.steps:
         report(Note(f"stopped early, {NO_IMPROVEMENT}; --no-early-stopping takes all steps"))
     curve = folder.curve()
-    step = choose_step(curve, [0, *folder.checkpoints.steps(), last.step])
-    if step == last.step:
-        checkpoint = ipfs.add(checkpoint_buffers(open_program(ipfs, spec), last.parameters, last.step))
-    else:
-        checkpoint = store_kept(ipfs, spec, folder, step)
+    step = choose_step(curve, [last.step])
+    try:
+        checkpoint = _store(ipfs, spec, last) if step == last.step else store_kept(ipfs, spec, folder.checkpoints, step)
+    except InvalidStateError:
+        report(Note(f"the best checkpoint, of step {step:,}, is missing or damaged, and is being recomputed"))
+        again = train_alone(ipfs, spec, path / "again", threads, report, should_stop=lambda _, at: at.step == step)
+        checkpoint = _store(ipfs, spec, again)
     return TrainedModel(None, spec, checkpoint, validation=validation, step=step, curve=curve)
+
+
+def _store(ipfs: IpfsClient, spec: TrainingSpec, state: TrainState) -> Cid:
+    return ipfs.add(checkpoint_buffers(open_program(ipfs, spec), state.parameters, state.step))
 
 
 def _count_threads(session: Session) -> int:

@@ -43,7 +43,7 @@ def _metrics_section(trained: TrainedModel, assessment: Assessment | None) -> st
     checkpoint = str(trained.checkpoint)
     lines = [f"- {line}" for line in describe_results(trained.curve, checkpoint, assessment)]
     if not lines:
-        return "The validation split is measured only on the machine that has created the job."
+        return "The validation split is measured only for the job's sponsor, when it exports the best checkpoint."
     lines.append("- Scores are on rows that the model has not learned from, with 95% intervals in brackets.")
     if trained.is_own:
         lines.append("- A checkpoint that was chosen on these rows scores a little better on them than on new ones.")

@@ -6,13 +6,9 @@ Planning needs no chain, and spends nothing.
 from __future__ import annotations
 
 import math
-import warnings
-from collections import Counter, deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from collections import deque
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, cast
@@ -27,7 +23,6 @@ from hydra_node.compute.inputs import input_bytes, open_samples
 from hydra_node.compute.spec import MAX_SEATS, EngineSpec, TrainingSpec
 from hydra_node.datasets import audio, combining, importing, sharded
 from hydra_node.datasets.columns import Column, with_role
-from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.errors import InvalidOptionError, UnsupportedModelError
 from hydra_node.evaluation.results import Validation
@@ -44,14 +39,13 @@ from hydra_node.models.recipe import (
     SPEECH_MODEL,
     TEXT_MODEL,
     ModelSize,
-    ModuleRecipe,
     SmallModel,
-    TransformersRecipe,
 )
 from hydra_node.roles.sponsor.jobs.crowd import CROWD_SEATS, Crowd, LinkKind, worth
 from hydra_node.roles.sponsor.jobs.holdout_check import check_holdout
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.request import JobRequest
+from hydra_node.roles.sponsor.jobs.validation import preparing_validation, publish_validation
 from hydra_node.system import filesystem
 from hydra_node.system.allocator import infrequent_garbage_collection, release_freed_memory
 
@@ -60,7 +54,6 @@ if TYPE_CHECKING:
     from hydra_node.models.gradient_check import GradientCheck
 
 DEFAULT_AUDIT_RATE = 0.05
-MAX_ASSESSED_ROWS = 10_000
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
 
 
@@ -141,46 +134,22 @@ def plan(
     # 1. Load the model, turn the data into its samples, and choose the batch size, steps and learning rate.
     report(Busy("reading the data"))
     options = request.training
-    if isinstance(request.model, str | Path):
-        reading = options.for_reading(replace(request.columns, keep_unused=False, keep_speakers=True))
-        if not publishes and reading.personal_data == "stop":
-            reading = replace(reading, personal_data="keep")
-        dataset = gather(
-            ipfs, inputs.sources, reading, license_name=request.license_name, report=note, model=request.model
-        )
-        model_name = choose_model(ipfs, dataset, str(request.model), note)
-        if inputs.holdout:
-            check_holdout(ipfs, inputs.holdout, dataset, inputs.sources.values(), report)
-        report(Busy("preparing the model and its samples"))
-        from hydra_node.models import compiler  # only now, so that a mistake in the data does not wait for torch
+    draft = _draft(request, inputs, ipfs, report, publishes=publishes, is_hosted=is_hosted)
+    from hydra_node.models import compiler  # only now, so that a mistake in the data does not wait for torch
 
-        draft = compiler.draft_model(ipfs, model_name, dataset, options, note, is_default=request.model == AUTO_MODEL)
-        if publishes:
-            warn_of_recordings(ipfs, dataset, report, is_hosted=is_hosted)
-    else:
-        from hydra_node.models import compiler, custom
-
-        assert request.loss is not None
-        draft = custom.draft(
-            ipfs,
-            request.model,
-            request.loss,
-            cast("custom.Data", request.data),
-            options,
-            padding=request.padding,
-            license_name=request.license_name,
-        )
     software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
     provenance = {**draft.provenance, "title": request.title, "software": software}
 
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         # 2. Trace the model into a program, compare that with PyTorch, and store it. Fit the free baseline.
         report(Busy("preparing the model"))
-        with _preparing_validation(ipfs, request, draft) as finish_validation:
+        with preparing_validation(ipfs, request, draft) as finish_validation:
             program, check = compiler.compile_draft(ipfs, draft, options, folder, note, ceiling_bytes=ceiling_bytes)
-            program_cid = ipfs.add(folder)
             report(Busy("fitting the baseline, a simple model to compare with"))
             prepared = finish_validation()
+        if publishes:
+            publish_validation(prepared, folder)
+        program_cid = ipfs.add(folder)
         other_sizes, defaults = draft.other_sizes, draft.defaults
         del draft, finish_validation  # the weights are about to be loaded again, as a trainer would load them
         release_freed_memory()
@@ -235,54 +204,42 @@ def plan(
         )
 
 
-@contextmanager
-def _preparing_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> Iterator[Callable[[], Validation]]:
-    """Yield a function that returns a job's `Validation`. For a pretrained model, another thread starts on it now.
+def _draft(
+    request: JobRequest, inputs: JobInputs, ipfs: IpfsClient, report: Listener, *, publishes: bool, is_hosted: bool
+) -> Draft:
+    """Read a request's data, check any test set against that, and load the model. `plan` describes the arguments."""
 
-    The baseline of a built-in network has to wait, because it runs the module that is being traced.
-    """
-    from sklearn.exceptions import ConvergenceWarning
+    def note(text: str) -> None:
+        report(Planning(text))
 
-    prepare = partial(_prepare_validation, ipfs, request, draft)
-    # All threads share the filters of warnings, so a library in this thread could undo those of the other one.
-    with warnings.catch_warnings(action="ignore", category=ConvergenceWarning), ThreadPoolExecutor(1) as thread:
-        yield thread.submit(prepare).result if isinstance(draft.recipe, TransformersRecipe) else prepare
+    options = request.training
+    if not isinstance(request.model, str | Path):
+        from hydra_node.models import custom
 
+        assert request.loss is not None
+        return custom.draft(
+            ipfs,
+            request.model,
+            request.loss,
+            cast("custom.Data", request.data),
+            options,
+            padding=request.padding,
+            license_name=request.license_name,
+        )
+    reading = options.for_reading(replace(request.columns, keep_unused=False, keep_speakers=True))
+    if not publishes and reading.personal_data == "stop":
+        reading = replace(reading, personal_data="keep")
+    dataset = gather(ipfs, inputs.sources, reading, license_name=request.license_name, report=note, model=request.model)
+    model_name = choose_model(ipfs, dataset, str(request.model), note)
+    if inputs.holdout:
+        check_holdout(ipfs, inputs.holdout, dataset, inputs.sources.values(), report)
+    report(Busy("preparing the model and its samples"))
+    from hydra_node.models import compiler  # imports torch
 
-def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> Validation:
-    """Choose the rows on which the trained model will be assessed, and fit the baseline that it has to beat there."""
-    from hydra_node.evaluation.baseline import fit_baseline  # imports scikit-learn
-    from hydra_node.evaluation.statistics import design_effect
-
-    split = draft.split
-    assert split is not None
-    rows = tuple(split.validation[:MAX_ASSESSED_ROWS].tolist())
-    validation = Validation(
-        dataset=draft.provenance.get("dataset", ""),
-        rows=rows,
-        design_effect=design_effect(Counter(split.keys[split.validation].tolist())),
-        share=request.training.validation_split,
-        speakers=split.speakers,
-        caveat=split.caveat,
-        may_export_baseline=request.model == AUTO_MODEL,
-    )
-    if isinstance(draft.recipe, ModuleRecipe):
-        return validation
-    data = sharded.open_dataset(ipfs, Cid.parse(validation.dataset))
-    names = [split.speaker_names[row] for row in rows] if split.speaker_names else []
-    if isinstance(data, sharded.CampaignDataset):  # the model's card gets published, like the dataset
-        names = [pseudonym(data.manifest.network, name) for name in names]
-    validation = msgspec.structs.replace(validation, speaker_names=tuple(names))
-    fitted = fit_baseline(data, draft, draft.recipe)
-    if fitted is None:
-        return validation
-    return msgspec.structs.replace(
-        validation,
-        rows=tuple(fitted.rows[:MAX_ASSESSED_ROWS]),
-        baseline=fitted.summary,
-        baseline_predictions=tuple(fitted.predictions[:MAX_ASSESSED_ROWS]),
-        baseline_model=fitted.model.to_bytes(),
-    )
+    draft = compiler.draft_model(ipfs, model_name, dataset, options, note, is_default=request.model == AUTO_MODEL)
+    if publishes:
+        warn_of_recordings(ipfs, dataset, report, is_hosted=is_hosted)
+    return draft
 
 
 def _smallest_share(program: Program) -> float:

@@ -2,26 +2,21 @@
 
 import asyncio
 import logging
-from collections.abc import Collection
-from dataclasses import replace
-from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
 from hydra_node.chain.bindings.events import Accused, TrainingOpened
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.contracts.lifecycle import job_state, opening_event
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.program import Program
-from hydra_node.compute.engine.state import checkpoint_buffers, read_checkpoint
-from hydra_node.compute.inputs import open_program
+from hydra_node.compute.engine.state import read_checkpoint
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.evaluation.curve import Metrics, ValidationCurve
 from hydra_node.evaluation.results import Validation
-from hydra_node.events import report_stage
+from hydra_node.events import Listener, Note
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
@@ -29,9 +24,11 @@ from hydra_node.protocol.jobs.certification_timing import describe_best_effort
 from hydra_node.protocol.jobs.certified_head import Certification, certified_head_of
 from hydra_node.protocol.jobs.job_files import NoModelError, audit_warnings, checkpoint_limit, load_spec, pin_model
 from hydra_node.roles.sponsor.jobs.assurance import Assurance
+from hydra_node.roles.sponsor.jobs.checkpoints.choice import CheckpointChoice, choose_step
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
-from hydra_node.roles.sponsor.jobs.checkpoints.scoring import complete_curve
 from hydra_node.roles.sponsor.jobs.records import load_own_job
+from hydra_node.roles.sponsor.jobs.validation import fetch_validation
+from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
 _log = logging.getLogger(__name__)
@@ -49,11 +46,11 @@ class TrainedModel(NamedTuple):
         checkpoint: The CID of the trained weights.
         warnings: Reasons to doubt the model.
         certifications: The validators' signed statements about the job's steps.
-        validation: The held-out rows and the baseline from the job's plan. None if another machine has planned it.
+        validation: The held-out rows and the baseline from the job's plan. None for a stranger's job.
         assurance: What protects the model from a cheating trainer.
         step: The number of optimizer steps that led to the checkpoint.
         is_final: Whether nobody can contest these steps any more.
-        curve: The validation results that this machine has measured during the run.
+        curve: The validation results that this machine has measured.
         best_effort: A text on how much a host's validator has replayed. Empty if the job's audit rate decides that.
     """
 
@@ -71,7 +68,7 @@ class TrainedModel(NamedTuple):
 
     @property
     def is_own(self) -> bool:
-        """Whether this machine has planned the job, and so already trusts its base model and its chat template."""
+        """Whether the job is this user's own, whose base model and chat template are therefore trusted."""
         return self.validation is not None
 
     @property
@@ -84,23 +81,27 @@ class TrainedModel(NamedTuple):
 
 
 async def find_model(
-    client: ChainClient, ipfs: IpfsClient, home: Path, job_id: int, step: int | None = None
+    session: Session, ipfs: IpfsClient, job_id: int, report: Listener, step: int | None = None
 ) -> TrainedModel:
-    """Return a job's best checkpoint if this machine has planned it, and otherwise the one that validators publish.
+    """Return a job's best checkpoint if the job is this user's own, and otherwise the one that validators publish.
+
+    A job is the user's own if this machine has planned it, or has the wallet that opened it.
 
     Args:
-        client: Reads the chain.
+        session: Reads the chain, and has the home with the kept checkpoints and the curve.
         ipfs: Provides the job's files, and pins its published model.
-        home: Holds the kept checkpoints and the curve.
         job_id: The job, which may still run.
+        report: Receives notes on checkpoints that have to be recomputed.
         step: The optimizer steps of another checkpoint to return.
 
     Raises:
         NoModelError: There is neither a kept checkpoint nor a published one.
         InvalidOptionError: There is none at `step`.
         StorageError: No peer provides a part of the job.
+        HydraError: The best checkpoint cannot be found or recomputed.
     """
-    folder = await asyncio.to_thread(RunFolder.of_job, home, client, job_id)
+    client = session.reader
+    folder = await asyncio.to_thread(RunFolder.of_job, session.config.home, client, job_id)
     try:
         last = await pin_model(client, ipfs, job_id)
         published = (certified_head_of(client.history, job_id).step, last)
@@ -109,57 +110,36 @@ async def find_model(
             raise
         published = None
     spec, _ = await asyncio.to_thread(load_spec, client, ipfs, job_id)
-    own = load_own_job(home, spec.digest())
+    own = await asyncio.to_thread(_own_validation, session, ipfs, job_id, spec, report)
     if own and folder.has_named_model():  # a later job with the default model can have the same spec, and so its record
         own = msgspec.structs.replace(own, may_export_baseline=False)
 
-    if own and step is None:
-        report_stage("choosing the best version of the model")
-        try:
-            await complete_curve(ipfs, spec, folder, own, published)
-        except (HydraError, OSError) as error:
-            _log.warning("job %d: taking the last checkpoint, since it cannot be compared: %s", job_id, error)
-            step = published[0] if published else folder.checkpoints.steps()[-1]
-
-    curve = folder.curve()
-    available = {published[0]} if published else set()
-    available.update(folder.checkpoints.steps(), [0] if own else [])
-    step = choose_step(curve, available, step)
-    if published and step == published[0]:
-        checkpoint = published[1]
+    if own:
+        choice = CheckpointChoice(client, ipfs, job_id, spec, folder, own, published, report)
+        step, checkpoint = await choice.find(step)
+    elif published:
+        step, checkpoint = choose_step(ValidationCurve(), published[:1], step), published[1]
     else:
-        checkpoint = await asyncio.to_thread(store_kept, ipfs, spec, folder, step)
+        raise NoModelError(f"job {job_id} has no certified model yet", remedy="use the wallet that has opened it")
+    curve = folder.curve()
     trained = TrainedModel(job_id, spec, checkpoint, validation=own, step=step, is_final=bool(published), curve=curve)
     return await asyncio.to_thread(_with_audit, client, ipfs, job_id, trained)
 
 
-def choose_step(curve: ValidationCurve, available: Collection[int], wanted: int | None = None) -> int:
-    """Choose the checkpoint to export among the steps that are `available`, and return its step.
-
-    That is the `wanted` step if one is given, or else the best on the validation `curve`, or the latest if no trained
-    checkpoint has been measured.
-
-    Raises:
-        InvalidOptionError: The wanted step is not available.
-    """
-    if wanted is not None:
-        if wanted not in available:
-            steps = ", ".join(map(str, sorted(available)))
-            raise InvalidOptionError(f"this machine has no checkpoint of step {wanted}", expected=f"one of {steps}")
-        return wanted
-    measured = replace(curve, points=tuple(point for point in curve.points if point.step in available))
-    if measured.best is None or not measured.points[-1].step:  # the untrained model must not win for lack of rivals
-        return max(available)
-    if curve.best and curve.best != measured.best:
-        _log.warning("the best checkpoint, of step %d, has been deleted from this machine", curve.best.step)
-    return measured.best.step
-
-
-def store_kept(ipfs: IpfsClient, spec: TrainingSpec, folder: RunFolder, step: int) -> Cid:
-    """Add the weights that a run's `folder` has saved for `step` to IPFS, and return their CID. Blocking."""
-    program = open_program(ipfs, spec)
-    parameters = folder.checkpoints.read_parameters(program, step)
-    return ipfs.add(checkpoint_buffers(program, parameters, step), pin=False)
+def _own_validation(
+    session: Session, ipfs: IpfsClient, job_id: int, spec: TrainingSpec, report: Listener
+) -> Validation | None:
+    """Return the held-out rows and the baseline of a job, or None if it is a stranger's, whose program is not run."""
+    if planned := load_own_job(session.config.home, spec.digest()):
+        return planned
+    if opening_event(session.reader.history, job_id).sponsor not in session.wallet_names():
+        return None
+    # This is not saved as a record. With one, this machine would also stop the job early, perhaps against its request.
+    validation = fetch_validation(ipfs, spec)
+    if spec.provenance.dataset and not validation.dataset:
+        text = f"warning: job {job_id} has not published its baseline, which may be better than the trained model"
+        report(Note(f"{text}; to compare the two, export on the machine that has created the job"))
+    return validation
 
 
 def _with_audit(client: ChainClient, ipfs: IpfsClient, job_id: int, trained: TrainedModel) -> TrainedModel:

@@ -2,5 +2,6 @@
 
 Start at `tracker`, which does this for a paid job. It downloads checkpoints from validators into the run's
 `folder`, and `scoring` runs them on the held-out rows. The results form the *validation curve*, which the folder holds
-too. A local run uses only the `folder`.
+too. A local run uses the `folder` as well. For an export, `choice` finds the best checkpoint, and `recomputing`
+restores those that this machine lacks.
 """

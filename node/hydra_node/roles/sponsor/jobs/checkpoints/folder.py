@@ -4,6 +4,7 @@ A command and the background node may both follow a job, and either may be kille
 """
 
 import shutil
+from collections.abc import Collection
 from dataclasses import dataclass
 from enum import StrEnum, auto
 from pathlib import Path
@@ -86,6 +87,14 @@ class RunFolder:
             return []
         measured = {point.step for point in self.curve().points}
         return [step for step in (0, *self.checkpoints.steps()) if step not in measured]
+
+    def lost(self) -> set[int]:
+        """Return the steps whose checkpoints must be recomputed and scored before the best one is known."""
+        return (load_record(self._file("lost.json"), set[int]) or set()) - {point.step for point in self.curve().points}
+
+    def add_lost(self, steps: Collection[int]) -> None:
+        """Record that the checkpoints after these `steps` compete for being the best, but are not on this machine."""
+        save_record(self._file("lost.json"), sorted(self.lost().union(steps)))
 
     def capacity(self, spec: TrainingSpec) -> int:
         """Return how many of the job's checkpoints this folder may hold, given their size and the free disk space.

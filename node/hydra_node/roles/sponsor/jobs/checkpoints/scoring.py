@@ -68,7 +68,8 @@ async def complete_curve(
             try:
                 parameters = folder.checkpoints.read_parameters(program, step)
             except InvalidStateError as error:
-                _log.warning("dropping a checkpoint: %s", error.what)
+                _log.warning("an export will recompute a checkpoint: %s", error.what)
+                folder.add_lost([step])
                 folder.checkpoints.delete(step)
             else:
                 folder.save_curve(scorer.extend(folder.curve(), parameters, step))

@@ -1,0 +1,130 @@
+"""Prepare what a job's model will be judged by, its `Validation`, and publish that with the job.
+
+The sponsor may export on another machine, when the one that has planned the job is off or lost. Validators keep only
+the job's program and samples, and a baseline cannot be fitted anew from those: a tokenizer drops the very letters that
+character n-grams learn from. So the program's folder also holds the fitted baseline and its score on each held-out row.
+Every member of a hosted network may read that folder, so the published record has no cell of any row, and no speaker.
+"""
+
+from __future__ import annotations
+
+import warnings
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from hydra_node.compute.inputs import open_program
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.datasets import sharded
+from hydra_node.datasets.exporting.provenance import pseudonym
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.evaluation.metrics import Prediction
+from hydra_node.evaluation.results import Validation
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.recipe import AUTO_MODEL, ModuleRecipe, Task, TransformersRecipe
+from hydra_node.models.saving import VALIDATION_FILE
+
+if TYPE_CHECKING:
+    from hydra_node.models.draft import Draft
+    from hydra_node.roles.sponsor.jobs.request import JobRequest
+
+MAX_ASSESSED_ROWS = 10_000
+
+
+@contextmanager
+def preparing_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> Iterator[Callable[[], Validation]]:
+    """Yield a function that returns a job's `Validation`. For a pretrained model, another thread starts on it now.
+
+    The baseline of a built-in network has to wait, because it runs the module that is being traced.
+    """
+    from sklearn.exceptions import ConvergenceWarning
+
+    prepare = partial(_prepare_validation, ipfs, request, draft)
+    # All threads share the filters of warnings, so a library in this thread could undo those of the other one.
+    with warnings.catch_warnings(action="ignore", category=ConvergenceWarning), ThreadPoolExecutor(1) as thread:
+        yield thread.submit(prepare).result if isinstance(draft.recipe, TransformersRecipe) else prepare
+
+
+def publish_validation(validation: Validation, folder: Path) -> None:
+    """Add a job's `validation` to the `folder` of its program, without anything that quotes the data.
+
+    Nothing is written for a sponsor's own module, which has no baseline.
+    """
+    if not validation.dataset:
+        return
+    scores = tuple(Prediction(each.total, each.size) for each in validation.baseline_predictions)
+    public = msgspec.structs.replace(validation, speaker_names=(), baseline_predictions=scores)
+    (folder / VALIDATION_FILE).write_bytes(msgspec.msgpack.encode(public))
+
+
+def fetch_validation(ipfs: IpfsClient, spec: TrainingSpec) -> Validation:
+    """Return the `Validation` that a job has published. Call it only for a job of this user. Blocking.
+
+    For a job that has published none, the result has no rows and no baseline.
+
+    Raises:
+        StorageError: No peer provides the job's program.
+        UnsupportedModelError: This version of Hydra cannot read the record.
+    """
+    program = open_program(ipfs, spec)
+    if VALIDATION_FILE not in program.files:
+        return Validation()
+    try:
+        return msgspec.msgpack.decode(program.files[VALIDATION_FILE].read_bytes(), type=Validation)
+    except msgspec.DecodeError as error:
+        remedy = "install the version of Hydra that has created the job"
+        raise UnsupportedModelError(f"cannot read the job's baseline: {error}", remedy=remedy) from error
+
+
+def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> Validation:
+    """Choose the rows on which the trained model will be assessed, and fit the baseline that it has to beat there."""
+    from hydra_node.evaluation.baseline import fit_baseline  # imports scikit-learn
+    from hydra_node.evaluation.statistics import design_effect
+
+    split = draft.split
+    assert split is not None
+    rows = tuple(split.validation[:MAX_ASSESSED_ROWS].tolist())
+    validation = Validation(
+        dataset=draft.provenance.get("dataset", ""),
+        rows=rows,
+        design_effect=design_effect(Counter(split.keys[split.validation].tolist())),
+        share=request.training.validation_split,
+        speakers=split.speakers,
+        caveat=split.caveat,
+        may_export_baseline=request.model == AUTO_MODEL,
+    )
+    if isinstance(draft.recipe, ModuleRecipe):
+        return validation
+    data = sharded.open_dataset(ipfs, Cid.parse(validation.dataset))
+    names = [split.speaker_names[row] for row in rows] if split.speaker_names else []
+    if isinstance(data, sharded.CampaignDataset):  # the model's card gets published, like the dataset
+        names = [pseudonym(data.manifest.network, name) for name in names]
+    validation = msgspec.structs.replace(validation, speaker_names=tuple(names))
+    if fitted := fit_baseline(data, draft, draft.recipe):
+        validation = msgspec.structs.replace(
+            validation,
+            rows=tuple(fitted.rows[:MAX_ASSESSED_ROWS]),
+            baseline=fitted.summary,
+            baseline_predictions=tuple(fitted.predictions[:MAX_ASSESSED_ROWS]),
+            baseline_model=fitted.model.to_bytes(),
+        )
+    return msgspec.structs.replace(validation, positions=_positions_of(validation.rows, draft))
+
+
+def _positions_of(rows: Sequence[int], draft: Draft) -> tuple[tuple[int, ...], ...]:
+    """Return `Validation.positions` for some held-out `rows`."""
+    if isinstance(draft.recipe, TransformersRecipe) and draft.recipe.task is Task.TRANSCRIPTION:
+        return ()  # an export transcribes sound, and a sample holds only a spectrogram
+    wanted = set(rows)
+    positions = defaultdict[int, list[int]](list)
+    for position, row in enumerate(map(int, draft.sample_rows)):
+        if row in wanted:
+            positions[row].append(position)
+    return tuple(tuple(positions[row]) for row in rows)
