@@ -43,6 +43,7 @@ export function audioField({ shape: [maxSamples] }) {
   /** A messenger's browser has the microphone's API but refuses it, so the picker may be needed only after a try. */
   function showObstacle(obstacle) {
     advice.textContent = obstacle;
+    advice.hidden = !obstacle;
     picker.hidden = !obstacle;
   }
 
