@@ -1,7 +1,6 @@
 """The description of a dataset's columns: their names, the kinds of their values and their roles in training."""
 
 import math
-from collections import Counter
 from collections.abc import Sequence
 from functools import cached_property
 from typing import Any, Literal, NotRequired, TypedDict
@@ -94,7 +93,7 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         if name in self.indices:
             return name
         key = spelling_key(name)
-        return self._spellings.get(key) or self._group_spellings.get(key.casefold(), name)
+        return self._spellings.get(key) or self._group_spellings.get(key.casefold()) or name
 
     @cached_property
     def _spellings(self) -> dict[str, str]:
@@ -102,10 +101,11 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 
     @cached_property
     def _group_spellings(self) -> dict[str, str]:
-        """The names of a group column by their case-folded key, except those that differ only in case from another."""
-        spellings = self._spellings if self.role == "unused" else {}
-        counts = Counter(key.casefold() for key in spellings)
-        return {key.casefold(): name for key, name in spellings.items() if counts[key.casefold()] == 1}
+        """The names of a group column by their case-folded key, or "" where several differ only in case."""
+        folded: dict[str, str] = {}
+        for key, name in self._spellings.items() if self.role == "unused" else ():
+            folded[key.casefold()] = "" if key.casefold() in folded else name
+        return folded
 
     def describe(self) -> str:
         """Return a summary of the type, such as "category (2: cat, dog)"."""

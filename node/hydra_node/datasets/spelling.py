@@ -11,7 +11,6 @@ holds a copy of this module's code, so the module must not import anything from 
 import re
 import unicodedata
 from collections.abc import Iterable, Mapping
-from functools import lru_cache
 
 _MAX_SPELLED = 200  # Python normalizes a run of accents in quadratic time, and no longer text is a name
 # U+202E is not among them, because it visibly reverses the letters after it.
@@ -41,14 +40,13 @@ def without_stray_marks(text: str) -> str:
     return (text if text.isascii() else _STRAY_MARKS.sub("", text)).strip()
 
 
-@lru_cache(4096)
 def spelling_key(name: str) -> str:
     """Return a text that is equal for names that differ only in invisible marks, punctuation's form, spacing or
     encoding.
 
     Case, accents and the division into words count as differences.
     """
-    if len(name) > _MAX_SPELLED:
+    if len(name) > _MAX_SPELLED or (name.isascii() and name.isalnum()):
         return name
     key = name
     if not key.isascii():

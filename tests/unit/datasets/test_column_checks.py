@@ -194,6 +194,8 @@ def test_flagged_rows_need_a_decision(read, columns):
         ("result", ["correct"], ["incorrect"]),
         ("Bewertung", ["gut"], ["schlecht"]),
         ("rank", [1], [2, 3]),
+        ("accuracy", [1], [0]),
+        ("tag", ["", "good"], ["bad"]),
     ],
 )
 def test_the_first_remedy_leaves_out_just_the_bad_answers(read, suffix, question, answer, name, good, bad):
@@ -219,7 +221,15 @@ def test_a_file_of_only_bad_answers_gets_no_advice_to_skip_them_all(read):
 
 
 @pytest.mark.parametrize(
-    "marks", [{"label": [True]}, {"rating": ["good", "excellent"]}, {"weight": [1]}, {"topic": ["law", "spam"]}]
+    "marks",
+    [
+        {"label": [True]},
+        {"rating": ["good", "excellent"]},
+        {"weight": [1]},
+        {"topic": ["law", "spam"]},
+        {"mood": ["positive", "negative"]},
+        {"tools": ["saw"]},
+    ],
 )
 def test_answers_that_nothing_speaks_against_are_read(read, marks):
     assert list(read(PAIRS | marks)) == list(PAIRS)

@@ -292,7 +292,9 @@ def _conversation_context(profiles: Profiles, roles: Roles) -> Roles:
     context: Roles = dict.fromkeys(
         _named(_of_kind(others, "text", "category"), _SYSTEM_PROMPTS)[:1], ("text", "system")
     )
-    context |= dict.fromkeys(_named(others, _TOOLS)[:1], ("text", "tools"))
+    # A column of plain words, such as the tools of a trade, holds no schemas.
+    tools = [name for name in _named(others, _TOOLS) if all(each[0] in "[{" for each in others[name].names)]
+    context |= dict.fromkeys(tools[:1], ("text", "tools"))
     return context | dict.fromkeys(_histories(others), ("messages", "prompt"))
 
 

@@ -36,6 +36,8 @@ _DISLIKED = (
     rf"(very.)?(bad|poor|low)|(not.|un|in|ir)({_GOOD})|wrong|terrible|awful|worst|neg(ative)?|(thumbs?.?)?down(vote)?"
     r"|disliked?|fail(ed|ure)?|error|toxic|harmful|hallucinat(ed|ion)|👎.?|schlecht|mauvais|malo|ruim|плохо|差"
 )
+_CONDEMNED = r"bad|wrong|incorrect|rejected|thumbs?.?down|disliked?|un(safe|helpful|desirable)|👎.?"
+"""The words that, unlike "low" or "negative", judge a response under any column's name."""
 _PREFIX = r"((is|was|should|do)_)?"
 _TRAIN = _PREFIX + r"(train(able|ing)?|use_(for|in)_train(ing)?|((compute|calculate)_)?loss(_mask)?|learn)"
 _INCLUDE = _PREFIX + r"(include|keep)(_(row|case|in_analysis))?"
@@ -50,7 +52,7 @@ _RATING = (
     r"|bewertung|calificación|valoración|évaluation|avaliação|оценка|评分|評価"
 )
 """The names of fields that judge a response, whatever words they hold."""
-_JUDGMENT = rf"{_RATING}|(\w+_)?(label|score|reward|weight|votes?)|rank|kto_tag"
+_JUDGMENT = rf"{_RATING}|(\w+_)?(label|score|reward|weight|votes?)|rank|accuracy|preference|kto_tag"
 """The names of fields that judge a response if they hold numbers. Their words may also be topics."""
 _OUTCOME = r"(\w+_)?(grade|result|outcome|status|review|eval(uation)?|judge?ment|assessment|annotation|reaction)"
 _NUMBER = re.compile(r"(-?\d+(?:[.,]\d+)?)(?: ?(?:stars?|%|/ ?\d+))?")
@@ -95,6 +97,8 @@ def objections(name: str, values: Collection[str], scope: FlagScope) -> list[str
     found = {each for against in patterns for each in values if re.fullmatch(against, each.lower())}
     if scope is FlagScope.RESPONSE:
         found.update(_low_ratings(name, values))
+        if are_verdicts(values):
+            found.update(each for each in values if re.fullmatch(_CONDEMNED, each.lower()))
     # A file may be one split, and many survey projects never mark a form as complete.
     is_uniform = column_names.matches(f"{_SPLIT}|{_FORM_STATUS}", name) and len(found) == len(values)
     return [] if is_uniform else sorted(found)

@@ -59,12 +59,17 @@ def how_asked(policy: CampaignPolicy, column: Column) -> AskFrequency:
     such as a dialect, describes the visitor and is asked once, unless the campaign collects the rows of a table.
     """
     is_supplied = policy.prompts is not None and column.name in policy.prompts.columns
-    has_question = any(each.role == "input" or (each.role, each.kind) == ("prompt", "text") for each in policy.columns)
-    is_history = has_question and (column.role, column.kind) == ("prompt", "messages")
-    if is_supplied or is_history or column.role in ("system", "tools"):
+    if is_supplied or column.role in ("system", "tools") or _is_history(policy, column):
         return AskFrequency.NEVER
     collects_table = policy.view.modality == "tabular" and policy.prompts is None
     return AskFrequency.ONCE if column.role == "unused" and not collects_table else AskFrequency.EACH
+
+
+def _is_history(policy: CampaignPolicy, column: Column) -> bool:
+    """Return whether a column holds the turns before a question or a conversation that another column holds."""
+    if (column.role, column.kind) != ("prompt", "messages"):
+        return False
+    return any(each.role == "input" or (each.role, each.kind) == ("prompt", "text") for each in policy.columns)
 
 
 def asked_columns(policy: CampaignPolicy) -> list[Column]:
