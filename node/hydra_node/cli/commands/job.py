@@ -156,8 +156,7 @@ def export(
     """Save a job's best model with its card, even while the job runs.
 
     That is the best checkpoint or, if you named no model and training has not beaten it, the free baseline.
-    Only the machine that has created the job keeps checkpoints. Any other gets the last one once the job is settled;
-    validators keep it for 30 days.
+    For 30 days after the job, another machine with your wallet recomputes the same model. Others get the last step.
     The card includes the results of an earlier `job evaluate`.
 
     Example: hydra-node job export 2 --out my-model/
