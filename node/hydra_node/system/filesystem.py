@@ -122,6 +122,21 @@ def write_private(path: Path, data: bytes) -> None:
     sync_directory(path.parent)
 
 
+def append_private(path: Path, data: bytes) -> None:
+    """Add `data` to the end of a file durably. A new file is readable only by this user.
+
+    After a crash or on a full disk, the file may end with a part of `data`.
+    """
+    is_new = not path.exists()
+    with open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+        _flush_drive(file.fileno())
+    if is_new:
+        sync_directory(path.parent)
+
+
 def create_private(path: Path, data: bytes) -> None:
     """Create a file that only this user can read, atomically and durably, but never replace an existing file.
 

@@ -1,0 +1,168 @@
+"""The entries of a collection's record. They are a stored format: add fields with defaults, and change none.
+
+An *upload* is the items that one person has sent at once. A collection numbers its uploads from 1, whether or not a
+chain ever learns of them. Of several entries of one kind about one upload, the last one holds.
+"""
+
+from typing import Any
+
+import msgspec
+
+from hydra_node.datasets.campaign_manifest import Correction
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.lineage import Lineage
+
+FORMAT = 1
+"""The version of a collection's layout and entries, which every line of its record states."""
+
+StoredRow = dict[str, Any] | None
+"""An item's values by column, with a file's path for a recording, a photo or an array. None is a malformed item."""
+
+
+class _Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="entry", tag=str.lower):
+    pass
+
+
+class Terms(_Entry, frozen=True, kw_only=True):
+    """What a collection asks for, and what everybody who gives to it has agreed to.
+
+    Attributes:
+        campaign: The ID of the campaign that scores and pays for the items.
+        network: The name of that campaign's chain and contracts.
+        sponsor: The account that has opened the campaign.
+        prompted: The columns that the sponsor supplies, such as the sentence to read.
+    """
+
+    campaign: int
+    network: str
+    sponsor: str
+    title: str
+    columns: tuple[Column, ...]
+    license: str
+    consent: str
+    languages: tuple[str, ...] = ()
+    prompted: tuple[str, ...] = ()
+
+
+class Examples(_Entry, frozen=True, kw_only=True):
+    """The sponsor's own examples, which are part of the dataset, and who gave them if an earlier campaign did."""
+
+    rows: tuple[StoredRow, ...]
+    lineage: Lineage = Lineage()
+
+
+class Closed(_Entry, frozen=True):
+    """The collection takes no more uploads."""
+
+
+class AboutUpload(_Entry, frozen=True, kw_only=True):
+    """The base class of the entries about the upload with the number `upload`."""
+
+    upload: int
+
+
+class Items(AboutUpload, frozen=True, kw_only=True):
+    """The items of an upload. This is apart from `Arrived`, so that a withdrawal can erase it."""
+
+    rows: tuple[StoredRow, ...]
+
+
+class Arrived(AboutUpload, frozen=True, kw_only=True):
+    """The arrival of an upload.
+
+    Attributes:
+        contributor: The account of the person who gave it, who has thereby accepted the `Terms`.
+        payload: The CID of the items as they were sent, by which a withdrawal finds other copies.
+        commitment: The hash under which the upload is announced on the chain, in hexadecimal.
+        items: The number of items.
+        time: When it arrived, in Unix seconds.
+    """
+
+    contributor: str
+    payload: str
+    commitment: str
+    items: int
+    time: int
+
+
+class Submitted(AboutUpload, frozen=True, kw_only=True):
+    """The chain has an upload under the ID `submission`, and has admitted it with the key `invitation`, if any."""
+
+    submission: int
+    invitation: str = ""
+
+
+class ItemFindings(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What programs have found about one item. A field is None until the program that fills it has run.
+
+    Attributes:
+        advice: Why a validator would reject the item on its arrival, or "".
+        anomaly: How unlike the sponsor's examples the validator found it.
+        clip: The validator's measures of a recording, as JSON.
+        score: The final score, from 0 for a rejected item to 64.
+        score_reason: The reason for that score, or "".
+        personal_data: The kinds of personal data in its texts, with commas between them.
+        moderation: Likewise, the kinds of harmful text.
+    """
+
+    advice: str | None = None
+    anomaly: int | None = None
+    clip: str | None = None
+    score: int | None = None
+    score_reason: str | None = None
+    personal_data: str | None = None
+    moderation: str | None = None
+
+
+class Assessed(AboutUpload, frozen=True, kw_only=True):
+    """What programs have found about an upload.
+
+    Attributes:
+        items: The findings about each item.
+        is_checked: Whether a validator has checked the upload on its arrival.
+        rejection: Why validators reject all of it, or "".
+        paid_wei: Its pay as a decimal number, or None before the final scores.
+    """
+
+    items: tuple[ItemFindings, ...]
+    is_checked: bool = False
+    rejection: str = ""
+    paid_wei: str | None = None
+
+
+class Decision(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The sponsor's `verdict` on one item, which is "keep" or a reason to drop it, and its `corrections`."""
+
+    item: int
+    verdict: str | None = None
+    corrections: tuple[Correction, ...] = ()
+
+
+class Decided(AboutUpload, frozen=True, kw_only=True):
+    """All that the sponsor has decided about an upload. `drop_all` is the reason for dropping all of its items."""
+
+    items: tuple[Decision, ...] = ()
+    drop_all: str | None = None
+
+
+class ClipVote(msgspec.Struct, frozen=True, order=True):
+    """The `verdict` of the account `listener` on one recording, which is "keep" or a reason to drop it."""
+
+    item: int
+    listener: str
+    verdict: str
+
+
+class Voted(AboutUpload, frozen=True, kw_only=True):
+    """All votes that count on the recordings of an upload."""
+
+    votes: tuple[ClipVote, ...] = ()
+
+
+class UploadWithdrawn(AboutUpload, frozen=True, kw_only=True, tag="withdrawn"):
+    """The person who gave an upload has taken it back at the Unix `time`."""
+
+    time: int
+
+
+Entry = Terms | Examples | Closed | Items | Arrived | Submitted | Assessed | Decided | Voted | UploadWithdrawn

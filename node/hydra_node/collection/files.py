@@ -1,0 +1,119 @@
+"""Turn a campaign's items into rows of plain values and ordinary files, and back, without changing a bit.
+
+A recording becomes a FLAC file, a photo a PNG file, and an array an NPY file. Each is named by the SHA-256 hash of its
+cell, which is the samples or pixels themselves. The name therefore does not depend on an encoder's release, and tells
+whether the file is still intact.
+"""
+
+import hashlib
+import io
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from hydra_node.collection.entries import StoredRow
+from hydra_node.datasets import audio, cells, images, items
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.errors import HydraError
+from hydra_node.system import extras, filesystem
+
+FOLDER = "files"
+_SUFFIXES = {"audio": ".flac", "image": ".png", "array": ".npy"}
+
+
+class DamagedFileError(HydraError):
+    """The file of a collection's item is missing, or does not hold what it was named for."""
+
+
+def to_row(columns: Sequence[Column], item: items.Item) -> tuple[StoredRow, dict[str, bytes]]:
+    """Return an item's row for the record, and the contents of its files by their paths within the collection."""
+    try:
+        row = items.decode(columns, item)
+    except InvalidDataError:  # validators reject such an item, but its place counts
+        return None, {}
+    encoded, contents = items.split(columns, item), {}
+    for column in columns:
+        if column.kind in _SUFFIXES and (cell := encoded[column.name]) is not None:
+            name = _name_of(column, cell)
+            contents[name], row[column.name] = _encode(column, row[column.name]), name
+    return row, contents
+
+
+def write(folder: Path, contents: dict[str, bytes]) -> None:
+    """Store the files that `to_row` has returned in a collection's `folder`, durably."""
+    for name, data in contents.items():
+        filesystem.private_directory((folder / name).parent)
+        filesystem.write_private(folder / name, data)
+    if contents:
+        filesystem.sync_directory(folder / FOLDER)
+
+
+def to_item(folder: Path, columns: Sequence[Column], row: StoredRow) -> items.Item:
+    """Return the item of a row in the collection `folder`, or no bytes for a malformed one.
+
+    Raises:
+        DamagedFileError: One of its files is missing or damaged.
+    """
+    if row is None:
+        return b""
+    return items.join(_read_cell(folder, column, row[column.name]) for column in columns)
+
+
+def paths_in(columns: Sequence[Column], rows: Sequence[StoredRow]) -> Iterator[str]:
+    """Yield the paths of the files of some rows, within their collection."""
+    for row in filter(None, rows):
+        yield from filter(None, (row[column.name] for column in columns if column.kind in _SUFFIXES))
+
+
+def _name_of(column: Column, cell: bytes) -> str:
+    digest = hashlib.sha256(cell).hexdigest()
+    return f"{FOLDER}/{digest[:2]}/{digest}{_SUFFIXES[column.kind]}"
+
+
+def _read_cell(folder: Path, column: Column, value: Any) -> bytes | None:
+    if value is None:
+        return None
+    if column.kind not in _SUFFIXES:
+        return cells.encode(column, value)
+    damaged = DamagedFileError(f"{folder / value} is missing or damaged", remedy="copy it from a backup")
+    try:
+        cell = cells.encode(column, _decode(column, filesystem.read_shared(folder / value)))
+    except (OSError, ValueError, EOFError, InvalidDataError) as error:
+        raise damaged from error
+    if _name_of(column, cell) != value:
+        raise damaged
+    return cell
+
+
+def _encode(column: Column, value: Any) -> bytes:
+    if column.kind == "image":
+        return images.encode(value)
+    if column.kind == "audio":
+        return _to_flac(value)
+    file = io.BytesIO()
+    np.save(file, value, allow_pickle=False)
+    return file.getvalue()
+
+
+def _decode(column: Column, data: bytes) -> Any:
+    if column.kind == "image":
+        with images.open_lazily(data) as image:
+            return np.asarray(image)
+    return audio.decode(data) if column.kind == "audio" else np.load(io.BytesIO(data), allow_pickle=False)
+
+
+@extras.explain_missing_imports()
+def _to_flac(clip: audio.Clip) -> bytes:
+    import av
+
+    file = io.BytesIO()
+    frame = av.AudioFrame.from_ndarray(clip[None], format="s16", layout="mono")
+    frame.sample_rate, frame.pts = audio.SAMPLE_RATE, 0
+    with av.open(file, "w", format="flac") as container:
+        stream = container.add_stream("flac", rate=audio.SAMPLE_RATE, layout="mono", format="s16")
+        container.mux(stream.encode(frame))
+        container.mux(stream.encode(None))
+    return file.getvalue()

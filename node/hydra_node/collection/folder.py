@@ -1,0 +1,237 @@
+"""`Collection`, the folder with what people have given to one campaign, and `Collections`, those of one host.
+
+collections/N/record.jsonl        who gave what, and all scores, votes, corrections and withdrawals
+collections/N/record.copy.jsonl   the same again
+collections/N/files/              one file for each recording or photo
+collections/N/metadata.csv        a table of the items, for people; Hydra never reads it
+withdrawn/N/UPLOAD/               a withdrawn upload's rows and files, until `SET_ASIDE_SECONDS` have passed
+"""
+
+import contextlib
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache
+from pathlib import Path
+
+import msgspec
+from filelock import FileLock
+from msgspec.structs import replace
+
+from hydra_node.collection import files
+from hydra_node.collection.entries import (
+    Arrived,
+    Closed,
+    Decided,
+    Entry,
+    Examples,
+    Items,
+    StoredRow,
+    Terms,
+    UploadWithdrawn,
+)
+from hydra_node.collection.record import NAMES, RecordFiles
+from hydra_node.collection.state import CollectionState, Upload
+from hydra_node.datasets.items import Item
+from hydra_node.datasets.lineage import Lineage
+from hydra_node.errors import HydraError
+from hydra_node.system import filesystem
+
+SET_ASIDE_SECONDS = 7 * 86_400
+"""How long a withdrawn upload is kept outside its collection, so that a stolen link cannot destroy anything at once."""
+LOCK_FILE = "lock"
+TABLE_FILE = "metadata.csv"
+
+
+class CollectionClosedError(HydraError):
+    """An upload has arrived at a collection that takes no more."""
+
+
+class Collection:
+    """The items that people have given to one campaign, and all that is known about them, in the folder `path`.
+
+    Threads and processes may share a collection. A change is on disk when its method returns, and reading writes
+    nothing. Every method raises NewerFormatError if a later release has written to the folder.
+
+    Args:
+        path: The collection's folder.
+        set_aside: The folder to which withdrawn uploads are moved. It must lie outside, on the same disk.
+    """
+
+    def __init__(self, path: Path, set_aside: Path) -> None:
+        self.path = path
+        self._set_aside = set_aside
+        self._record = RecordFiles(path)
+        self._state = CollectionState()
+        self._reading = threading.Lock()
+        self._writing = threading.Lock()
+
+    @property
+    def state(self) -> CollectionState:
+        """The collection as it is on disk now. Other threads add to it, so iterate over `uploads` instead."""
+        with self._reading:
+            entries, is_whole = self._record.read()
+            state = CollectionState() if is_whole else self._state
+            for entry in entries:
+                state.apply(entry)
+            self._state = state
+            return state
+
+    @property
+    def terms(self) -> Terms:
+        """What the collection asks for, and on what terms. Raises HydraError if both copies of the record lack that."""
+        terms = self.state.terms
+        if terms is None:
+            raise HydraError(f"both records in {self.path} are damaged", remedy="copy one of them from a backup")
+        return terms
+
+    def uploads(self) -> list[Upload]:
+        """Return all uploads in the order of their arrival, including the withdrawn ones."""
+        return list(self.state.uploads.values())
+
+    def read(self, row: StoredRow) -> Item:
+        """Return the item of an upload's or an example's `row`, bit for bit. Raises DamagedFileError."""
+        return files.to_item(self.path, self.terms.columns, row)
+
+    def record(self, decide: Callable[[CollectionState], Sequence[Entry]]) -> None:
+        """Add the entries that `decide` returns for the current state, which nobody else can change meanwhile."""
+        with self._locked():
+            self._append(decide(self.state))
+
+    def add_examples(self, examples: Sequence[Item], lineage: Lineage) -> None:
+        """Store the sponsor's own examples, which came from the submissions in `lineage`, if from any."""
+        rows, contents = self._encode(examples)
+        with self._locked():
+            files.write(self.path, contents)
+            self._append([Examples(rows=rows, lineage=lineage)])
+
+    def receive(
+        self, found: Sequence[Item], contributor: str, payload: str, commitment: bytes, *, is_new: bool = True
+    ) -> Upload:
+        """Store a person's items durably, and return their upload. Items that the person has sent before stay one.
+
+        Args:
+            found: The items.
+            contributor: The person's account.
+            payload: The CID of the packed items.
+            commitment: The hash under which they are announced on the chain.
+            is_new: False for items that were accepted elsewhere before, which even a closed collection takes.
+
+        Raises:
+            CollectionClosedError: The collection is closed, and does not have these items.
+        """
+        rows, contents = self._encode(found)  # outside the lock, for which a whole class may be waiting
+        with self._locked():
+            state = self.state
+            if known := state.with_commitment(contributor, commitment):
+                return known
+            earlier = [each for each in state.with_payload(payload) if each.received.contributor == contributor]
+            if is_new and state.is_closed and not earlier:
+                raise CollectionClosedError(
+                    f"campaign {self.terms.campaign} is not accepting data through this gateway"
+                )
+            number = max(state.uploads, default=0) + 1
+            fields = {"contributor": contributor, "payload": payload, "commitment": commitment.hex()}
+            received = Arrived(upload=number, items=len(found), time=int(time.time()), **fields)
+            # The files come first, so that the record never names one that a crash has lost.
+            files.write(self.path, contents)
+            if earlier and is_new:
+                received = replace(received, upload=earlier[0].number)
+                self._append([received])
+            else:
+                self._append([Items(upload=number, rows=rows), received])
+            return self.state.uploads[received.upload]
+
+    def close(self) -> None:
+        """Take no more uploads. Once this returns, the collection has all for which anybody was or will be thanked."""
+        self.record(lambda state: [] if state.is_closed else [Closed()])
+
+    def withdraw(self, numbers: Sequence[int]) -> None:
+        """Take the uploads with these numbers out of the collection at once, and set their rows and files aside."""
+        with self._locked():
+            uploads = [each for each in map(self.state.uploads.__getitem__, numbers) if not each.withdrawn]
+            for upload in uploads:
+                folder = filesystem.private_directory(self._set_aside / str(upload.number))
+                filesystem.write_private(folder / "rows.json", msgspec.json.encode(upload.rows))
+            self._append([UploadWithdrawn(upload=each.number, time=int(time.time())) for each in uploads])
+            self._finish_withdrawals()
+
+    def tidy(self, now: float) -> None:
+        """Finish what a crash has interrupted, mend the record, and erase what was set aside long before `now`."""
+        with self._locked():
+            self._finish_withdrawals()
+            state = self.state
+            for folder in self._set_aside.glob("[0-9]*"):
+                upload = state.uploads.get(int(folder.name))
+                if not (upload and upload.withdrawn) or now >= upload.withdrawn.time + SET_ASIDE_SECONDS:
+                    filesystem.remove(folder)
+
+    def _finish_withdrawals(self) -> None:
+        """Move the files of withdrawn uploads out, and then erase their texts from the record. Safe to repeat."""
+        state, columns = self.state, self.terms.columns
+        withdrawn = {each.number for each in state.uploads.values() if each.withdrawn}
+
+        def is_withdrawn(entry: Entry) -> bool:
+            return isinstance(entry, Items | Decided) and entry.upload in withdrawn
+
+        if not (self._record.is_damaged or state.unerased):
+            return
+        rows = [row for each in state.uploads.values() for row in each.rows]
+        used = set(files.paths_in(columns, [*rows, *(state.examples.rows if state.examples else ())]))
+        for number, erased in state.unerased.items():
+            folder = filesystem.private_directory(self._set_aside / str(number))
+            for name in set(files.paths_in(columns, erased)) - used:
+                with contextlib.suppress(FileNotFoundError):  # moved before a crash, or with an equal upload
+                    filesystem.replace(self.path / name, folder / Path(name).name)
+        filesystem.remove(self.path / TABLE_FILE)  # it has the texts, and is written again
+        with self._reading:
+            self._record.rewrite(lambda entry: not is_withdrawn(entry))
+
+    def _encode(self, found: Sequence[Item]) -> tuple[tuple[StoredRow, ...], dict[str, bytes]]:
+        encoded = [files.to_row(self.terms.columns, item) for item in found]
+        return tuple(row for row, _ in encoded), {name: data for _, each in encoded for name, data in each.items()}
+
+    def _append(self, entries: Sequence[Entry]) -> None:
+        if entries:
+            _ = self.state  # the new lines are numbered after those of other processes
+            with self._reading:  # or a thread could read one file before the other is written
+                self._record.append(entries)
+
+    @contextlib.contextmanager
+    def _locked(self) -> Iterator[None]:
+        with self._writing, FileLock(self.path / LOCK_FILE, poll_interval=0.005):
+            yield
+
+
+class Collections:
+    """The collections in the folder of a hosted network, by the IDs of their campaigns."""
+
+    def __init__(self, host_folder: Path) -> None:
+        self.path = host_folder / "collections"
+        self.set_aside = host_folder / "withdrawn"
+
+    def get(self, campaign: int) -> Collection | None:
+        """Return the collection of a campaign, or None if there is none."""
+        exists = any((self.path / str(campaign) / name).exists() for name in NAMES)
+        return self._at(campaign) if exists else None
+
+    def all(self) -> list[Collection]:
+        """Return all collections, oldest first."""
+        numbers = sorted(int(each.name) for each in self.path.glob("*") if each.name.isdecimal())
+        return list(filter(None, map(self.get, numbers)))
+
+    def create(self, terms: Terms) -> Collection:
+        """Return the collection of the campaign that `terms` describe, which is created if there is none."""
+        collection = self._at(terms.campaign)
+        if not (self.get(terms.campaign) and collection.state.terms):
+            filesystem.private_directory(collection.path)
+            collection.record(lambda state: [] if state.terms else [terms])
+            for folder in (self.path, self.path.parent):
+                filesystem.sync_directory(folder)
+        return collection
+
+    def _at(self, campaign: int) -> Collection:
+        return _shared(self.path / str(campaign), self.set_aside / str(campaign))
+
+
+_shared = lru_cache(maxsize=256)(Collection)  # so that a process reads each record only once
