@@ -235,7 +235,7 @@ class BlockStore:
                 self._remove_pin(cid)
             live = self._live_digests()
             # Delete children before parents, so that the remaining blocks are reachable after a crash.
-            for each in reversed([each for cid in cids for each in walk_dag(cid, self._available_links)]):
+            for each in reversed([each for cid in cids for each in walk_dag(cid, self.available_links)]):
                 if each.digest.hex() not in live and self.has(each):
                     removed += self.size(each)
                     filesystem.remove(self._path(each.digest))
@@ -273,12 +273,12 @@ class BlockStore:
 
     def present_sizes(self, roots: Iterable[Cid]) -> list[int]:
         """Return the size in bytes of each stored block under these roots, and skip the blocks that are missing."""
-        return [self.size(cid) for root in roots for cid in walk_dag(root, self._available_links) if self.has(cid)]
+        return [self.size(cid) for root in roots for cid in walk_dag(root, self.available_links) if self.has(cid)]
 
     def _links(self, cid: Cid) -> Sequence[Cid]:
         return decode_links(cid, self._read(cid))
 
-    def _available_links(self, cid: Cid) -> Sequence[Cid]:
+    def available_links(self, cid: Cid) -> Sequence[Cid]:
         """Return a block's links, or an empty list if it is missing or corrupt."""
         try:
             return self._links(cid)
