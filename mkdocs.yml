@@ -53,6 +53,7 @@ nav:
   - With a group:
       - how-to/organize.md
       - how-to/host.md
+      - how-to/keep-data-safe.md
       - how-to/volunteer.md
       - how-to/sponsor-a-job.md
       - how-to/collect-data.md

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
+from unittest.mock import Mock
 
 import aiohttp
 import numpy as np
@@ -143,7 +144,7 @@ async def served(program: Program, folder: Path, book: PeopleStore | None = None
         tabs = VolunteerTabs(book, ledger) if book else None
         options = ComputeOptions(commission=0, probation=PROBATION) if book else ComputeOptions()
         service = ComputeService(cast(ChainClient, client), ledger, options, keep_inputs=lambda _: None, tabs=tabs)
-        access = AccessApi(HostedPeople(book, lambda _code: None, GATEWAY)) if book else None
+        access = AccessApi(HostedPeople(book, lambda _code: None, GATEWAY, Mock())) if book else None
         server = Gateway(service.routes(), behind_proxy=True, access=access)
         async with server.running("127.0.0.1", 0) as port, service.offering(job, prepare_download(program)) as remote:
             yield Served(f"http://127.0.0.1:{port}", remote, ledger, tabs)

@@ -38,7 +38,8 @@ from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.job_files import NoModelError, pin_model
 from hydra_node.roles.contributor.submit import reveal_due_submissions
-from hydra_node.roles.sponsor.campaigns.follow import CampaignFailedError, build_dataset, keep_review_current
+from hydra_node.roles.sponsor.campaigns.follow import build_dataset, keep_review_current
+from hydra_node.roles.sponsor.campaigns.snapshots import CampaignFailedError
 from hydra_node.runner import disk
 from hydra_node.session.config import Config
 from hydra_node.session.recovery import Cause, transient_cause

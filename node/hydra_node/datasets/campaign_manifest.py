@@ -38,9 +38,10 @@ class ContentSource(Protocol):
 
 class CheckResult(StrEnum):
     """Whether people have reviewed a contributed row. Listeners or the sponsor confirm it; only the sponsor corrects
-    it.
+    it. An unscored row has not even been seen by a validator.
     """
 
+    UNSCORED = auto()
     UNCHECKED = auto()
     CONFIRMED = auto()
     CORRECTED = auto()

@@ -2,13 +2,13 @@
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated
 
-from aiohttp.web import AbstractRouteDef
+from aiohttp.web import AbstractRouteDef, RouteDef
 from msgspec import Meta
 
 from hydra_node.chain.amounts import ETHER
@@ -27,6 +27,7 @@ from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.ledger import BrowserLedger, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.gateway.people.access import AccessApi, HostedPeople
+from hydra_node.gateway.people.indexer import keep_indexed
 from hydra_node.gateway.people.listening import ListeningApi
 from hydra_node.gateway.people.relayer import PeopleRelayer
 from hydra_node.gateway.people.routes import PeopleDataApi
@@ -163,12 +164,8 @@ def run_gateway(
                 budgeted = BudgetedRelayer(host, chain, budget, options.campaigns, payouts.owed)
                 routes += PublicDataApi(await stack.enter_async_context(budgeted.running())).routes()
             else:
-                relayer = await stack.enter_async_context(PeopleRelayer(host, chain, people).running())
-                listening = ListeningApi(host, chain, ReviewLedger.of(node.folder, chain), people.book)
-                await stack.enter_async_context(
-                    in_background(listening.run(), keep_host_informed(session.endpoint(), tabs.describe))
-                )
-                routes += [*PeopleDataApi(relayer, people.book, node.folder).routes(), *listening.routes()]
+                routes += await stack.enter_async_context(_serving_people(host, chain, people))
+                await stack.enter_async_context(in_background(keep_host_informed(session.endpoint(), tabs.describe)))
             server = Gateway(
                 routes,
                 public_url=options.public_url,
@@ -184,6 +181,19 @@ def run_gateway(
                 await race(work(host, compute, payouts, me, report), payouts.run())
 
     return session.start(run, daemon=chain)
+
+
+@contextlib.asynccontextmanager
+async def _serving_people(host: Host, chain: ChainClient, people: HostedPeople) -> AsyncIterator[list[RouteDef]]:
+    """Run the parts of a host's page that take its people's uploads and votes, and yield their routes."""
+    reviews = replace(ReviewLedger.of(host.directory, chain), collections=people.collections)
+    await asyncio.to_thread(reviews.discard_if_damaged)
+    listening = ListeningApi(host, chain, reviews, people.book)
+    async with (
+        PeopleRelayer(host, chain, people).running() as relayer,
+        in_background(listening.run(), keep_indexed(chain, reviews, people.collections)),
+    ):
+        yield [*PeopleDataApi(relayer, people.book, host.directory).routes(), *listening.routes()]
 
 
 async def _train_until_it_ends(

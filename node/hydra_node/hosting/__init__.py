@@ -8,5 +8,5 @@ The two share a `folder`, and talk through the `operator_api`. That process keep
 its `endpoint`, and lets them use the `member_api` of a chain whose `clock` stops during downtime. The `treasury`
 deploys the contracts and hands out credits, and `cancellation` ends a removed member's jobs. The validator and the
 `page` are `services` with processes of their own. `reach`, `certificate` and `forwarding` let members and phones
-connect, and `sleep` keeps the computer awake for them.
+connect, and `sleep` keeps the computer awake for them. `upkeep` erases what people have withdrawn.
 """

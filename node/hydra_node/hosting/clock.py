@@ -1,4 +1,4 @@
-"""The clock of a hosted chain, which stands still only while the host's process or its validator is down.
+"""The clock of a hosted chain, which stands still only while the host or its validator is down, or its disk is full.
 
 Every period and deadline of the contracts is in chain time. So instead of extending each of them after downtime, the
 host lets no time pass during it. The clock resumes where it stopped, whatever the machine's own clock says. Members

@@ -6,6 +6,8 @@ members.json      members and invitations
 people.sqlite     the people who use the page, with their links and keys
 translation.json  the page's words, unless they are English
 page.pem          the certificate that the host has made for its page, and its key
+collections/      what people have given, with all votes and corrections
+withdrawn/        what they have withdrawn in the last days, which no backup holds
 chain/            the chain's database and time
 deployment.json   the contracts' addresses
 validator/ page/  the homes of the services
@@ -27,10 +29,12 @@ from msgspec import Meta
 
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.hosted_url import HostAccess
+from hydra_node.collection.folder import Collections
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.p2p.address import is_name, is_unicast_ip
 from hydra_node.p2p.host import parse_listen
 from hydra_node.p2p.identity import Identity
+from hydra_node.roles.participant.own_host import KEY_FILE, PROCESS_FILE
 from hydra_node.system import filesystem
 from hydra_node.system.options import COMMON, Flag, Options
 
@@ -87,14 +91,15 @@ class HostFolder:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.key_file = path / "host.key"
+        self.key_file = path / KEY_FILE
         self.members_file = path / "members.json"
         self.people_file = path / "people.sqlite"
         self.deployment_file = path / "deployment.json"
         self.translation_file = path / "translation.json"
+        self.collections = Collections(path)
         self.run_folder = path / "run"
         self.log_file = self.run_folder / "host.log"
-        self.record_file = self.run_folder / "process.json"  # the host's process, and why it has failed
+        self.record_file = path / PROCESS_FILE  # the host's process, and why it has failed
         self.forwarding_file = self.run_folder / "forwarding"  # the port to which the page forwards WebSockets
         self.organizer_file = self.run_folder / "organizer.json"  # the organizer's page: its process and secret link
 
@@ -143,6 +148,7 @@ def write_backup(folder: HostFolder, file: Path) -> None:
 
     The file appears only when it is complete, and only its owner can read it.
     """
+    omitted = (folder.run_folder, folder.collections.set_aside)
     with filesystem.scratch_folder(".hydra-", file.parent) as scratch:
         partial = scratch / file.name
         partial.touch(mode=0o600)
@@ -151,7 +157,7 @@ def write_backup(folder: HostFolder, file: Path) -> None:
                 output, "w", zipfile.ZIP_DEFLATED, compresslevel=1, strict_timestamps=False
             ) as archive:
                 for path in sorted(folder.path.rglob("*")):
-                    if path.is_file() and not path.is_relative_to(folder.run_folder):
+                    if path.is_file() and not any(map(path.is_relative_to, omitted)):
                         archive.write(path, path.relative_to(folder.path))
             output.flush()
             os.fsync(output.fileno())

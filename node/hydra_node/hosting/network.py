@@ -5,6 +5,7 @@ import hashlib
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -35,11 +36,13 @@ from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions, restore
 from hydra_node.hosting.members import HostInvitation, HostService, MemberBook
 from hydra_node.hosting.operator_api import HostState
 from hydra_node.hosting.treasury import OPERATOR, require_this_release
+from hydra_node.hosting.upkeep import tidy_collections
 from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.p2p.identity import Identity
 from hydra_node.roles.participant import membership, networks
 from hydra_node.roles.participant.computers import ComputerState, describe_computers
 from hydra_node.roles.participant.join_link import InvitationLink
+from hydra_node.roles.participant.own_host import HOST_FOLDER
 from hydra_node.session import config as settings
 from hydra_node.session.registry import Rank
 from hydra_node.system import autostart, extras, supervisor
@@ -51,7 +54,10 @@ DEFAULT_USES = 50
 DEFAULT_PLACES = 50
 MAX_PLACES = 10_000
 START_SECONDS = 600.0
+_FILLED = ".filled"
+"""An empty file among the collections, which says that no campaign's data is only in block stores and databases."""
 _PAUSE_WORDING = "the chain's clock stands still until the validator is back"
+_FULL_DISK_WORDING = "the disk is full, so nothing new is taken and the clock stands still; free some space"
 _AFTER_A_MOVE = (
     "Members in its local network find it by themselves. Phones whose link has the old address need a new one, from "
     "`hydra-node host start --by-address` or `hydra-node people link NAME --by-address`"
@@ -171,7 +177,7 @@ class HostedNetwork:
 
     def __init__(self, client: Client) -> None:
         self._session = client.session
-        self._folder = HostFolder(client.config.home / "host")
+        self._folder = HostFolder(client.config.home / HOST_FOLDER)
         self._chains: dict[int, ChainClient] = {}
 
     def start(
@@ -219,6 +225,7 @@ class HostedNetwork:
                     self._update_own_addresses(state)
             else:
                 self._join(state)
+            self._prepare_collections()
             if len(self._book().invitations) == 1:  # the owner's own
                 self._invite(DEFAULT_USES, DEFAULT_PLACES)
             session.report(Busy("waiting for the organizer's page"))
@@ -256,7 +263,7 @@ class HostedNetwork:
         problems = [
             found.problem,
             reach.check_proxy(self._folder),
-            _PAUSE_WORDING if state.is_paused else "",
+            _FULL_DISK_WORDING if state.is_disk_full else _PAUSE_WORDING if state.is_paused else "",
             *state.failures,
             state.organizer_failure,
         ]
@@ -384,6 +391,7 @@ class HostedNetwork:
             self._session.report(Busy("waiting for the backup"))
             was_running = supervisor.stop(self._folder.record_file)
             try:
+                tidy_collections(self._folder)  # so that nothing withdrawn goes into the backup
                 write_backup(self._folder, path)
             finally:
                 if was_running:
@@ -471,6 +479,29 @@ class HostedNetwork:
             "see `hydra-node host status` and `hydra-node people list`, and repeat what you did"
         )
 
+    def _prepare_collections(self) -> None:
+        """Mend the owner's review database, and give a collection to each campaign from before there were any.
+
+        Until that has succeeded for a campaign, its data stays where it was, and the next start tries again.
+        """
+        from hydra_node.roles.sponsor.campaigns.follow import fill_collection
+        from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
+
+        session, history = self._session, self._chain().history
+        ReviewLedger.of(session.config.home, self._chain()).discard_if_damaged()
+        done = self._folder.collections.path / _FILLED
+        if done.exists():
+            return
+        failures = 0
+        for campaign in dict.fromkeys(history.job_ids(events.Committed)):
+            try:
+                session.run(partial(fill_collection, session, number=campaign))
+            except HydraError as error:
+                session.note(f"warning: the collection of campaign {campaign} may be incomplete: {error}")
+                failures += 1
+        if not failures:
+            write_private(private_directory(done.parent) / done.name, b"")
+
     def _translate_page(self, translation: Translation) -> None:
         file = self._folder.translation_file
         encoded = msgspec.json.encode(translation)
@@ -505,6 +536,8 @@ class HostedNetwork:
                 state = msgspec.convert(rpc.request(operator_api.STATE), HostState)
             except RpcUnavailableError:
                 return None
+            if state.is_disk_full:
+                raise HydraError(_FULL_DISK_WORDING)
             if state.failures:
                 raise HydraError(state.failures[0])
             return state if state.reach and not state.waiting_for and not state.is_paused else None

@@ -62,7 +62,7 @@ def main() -> None:
     try:
         with contextlib.suppress(KeyboardInterrupt, CancelledError), PeopleStore.opened(folder.people_file) as book:
             operator = treasury.wallet_of(folder).for_host(folder.identity().public_key)
-            people = HostedPeople(book, partial(_find_code, folder.members_file), operator)
+            people = HostedPeople(book, partial(_find_code, folder.members_file), operator, folder.collections)
             members = forwarding.members_route(folder.identity().public_key, int(folder.forwarding_file.read_bytes()))
             run_gateway(Client(on_event=_print), gateway_options(folder), people, [members]).wait()
     except HydraError as error:

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import logging
 import secrets
+import shutil
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -26,7 +27,7 @@ from hydra_node.devnet.embedded.store import ChainDatabase
 from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people.store import PeopleStore
-from hydra_node.hosting import cancellation, forwarding, reach, services, sleep, treasury
+from hydra_node.hosting import cancellation, forwarding, reach, services, sleep, treasury, upkeep
 from hydra_node.hosting.clock import TICK_SECONDS, PausingProducer, SavedTime
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
 from hydra_node.hosting.folder import HostFolder
@@ -57,6 +58,8 @@ VALIDATOR_SILENCE_SECONDS = 20.0
 """A validator that runs asks for the chain's news every few seconds. After this long without a request, it is down."""
 VALIDATOR_HUNG_SECONDS = 100.0
 """How long a validator may be down without exiting, before the host restarts it."""
+MIN_FREE_BYTES = 32 * 2**20
+"""With less room on its disk, a host may be unable to score or to vote, so it lets no deadline come closer."""
 SURVEY_SECONDS = 120.0
 ADDRESS_CHECK_SECONDS = 2.0
 
@@ -172,6 +175,7 @@ class RunningHost:
         self._member_api = EthApi(self.producer, MAX_GAS)
         self._last_survey: NetworkSurvey | None = None
         self._was_reached = False
+        self._is_disk_full = False
         self._former_host = ""
         self._contracts: tuple[Treasury, Deployment] | None = None
         self._newcomers: set[GroupMember] = set()
@@ -193,6 +197,7 @@ class RunningHost:
         await asyncio.to_thread(funds.fund_members, deployment, *map(book.named, HostService))
         client = ChainClient(funds.rpc, deployment, state_dir=self._folder.run_folder)
         processes = [self._organizer_page.run(), *(each.run() for each in self._services.values())]
+        processes.append(upkeep.keep_collections_tidy(self._folder, client))
         async with in_background(*processes, sleep.stay_awake_while_needed(self.producer.chain, client)):
             await cancellation.enforce_removals(self.producer.chain, lambda: self._book, client, funds.sender)
 
@@ -219,7 +224,7 @@ class RunningHost:
             await asyncio.sleep(SURVEY_SECONDS)
 
     async def run_clock(self) -> None:
-        """Advance the hosted chain's clock until canceled, except while the validator is down.
+        """Advance the hosted chain's clock until canceled, except while the validator is down or the disk is full.
 
         Restart a validator that hangs.
         """
@@ -232,9 +237,10 @@ class RunningHost:
             now = time.monotonic()
             caller = self.endpoint.callers.get(validator_key)
             is_down = caller is None or now - caller.heard_at > VALIDATOR_SILENCE_SECONDS
-            if is_down != self.producer.is_paused:
-                log.info("the clock %s", "stands still until the validator is back" if is_down else "runs")
-            self.producer.is_paused = is_down
+            self._is_disk_full = shutil.disk_usage(self._folder.path).free < MIN_FREE_BYTES
+            if (is_down or self._is_disk_full) != self.producer.is_paused:
+                self.producer.is_paused = not self.producer.is_paused
+                log.info("the clock %s", "stands still" if self.producer.is_paused else "runs")
             self.producer.tick(now - ticked_at)
             ticked_at = now
             silent_ticks = silent_ticks + 1 if is_down and validator.is_ready else 0
@@ -390,6 +396,7 @@ class RunningHost:
             reach=reach.assess(self._options, found, was_reached=self._was_reached) if found else None,
             former_host=self._former_host if self._former_host != default_route_host() else "",
             is_paused=self.producer.is_paused,
+            is_disk_full=self._is_disk_full,
             waiting_for=tuple(service for service, each in self._services.items() if not each.is_ready),
             failures=tuple(each.failure for each in self._services.values() if each.failure),
             organizer_failure=self._organizer_page.failure,

@@ -191,6 +191,16 @@ class WalletNode:
         async with temporary._peer(client, PeerOptions(relay_limit=0, client_mode=True), guest=True) as host:
             yield host
 
+    def unconnected(self) -> contextlib.AbstractAsyncContextManager[Host]:
+        """Run a temporary peer that only reads and writes the node's block store, and looks for no other peer."""
+        from hydra_node.p2p.host import Host
+        from hydra_node.p2p.node.peer import PeerOptions
+
+        options = PeerOptions(relay_limit=0, client_mode=True)
+        read_quota = _follow_disk_limit(self.session.config.home)
+        folder = filesystem.private_directory(self.folder)
+        return Host.start(folder, listen="127.0.0.1:0", guest=True, read_quota=read_quota, options=options)
+
     @contextlib.asynccontextmanager
     async def shared(self, client: ChainClient, *jobs: int) -> AsyncIterator[Host]:
         """Give a command a temporary peer, and also run the wallet's own peer whenever no other process does.

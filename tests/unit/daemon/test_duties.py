@@ -18,7 +18,7 @@ from hydra_node.daemon import duties as module
 from hydra_node.daemon.duties import DEVNET_GRACE_SECONDS, DutyRunner, is_finished
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.roles.sponsor.campaigns.follow import CampaignFailedError
+from hydra_node.roles.sponsor.campaigns.snapshots import CampaignFailedError
 from hydra_node.session.registry import Rank, register
 from tests.support.events import fast_poller
 from tests.unit.daemon.test_sharing import eventually

@@ -334,3 +334,10 @@ def test_only_the_speaker_learns_of_a_drop(page: Page) -> None:
     page.campaign.vote(4, "cut_off")
     assert page.ask(speaker, "status")["dropped"] == [{"commitment": "0x01", "item": 0, "reason": "cut_off"}]
     assert page.ask(other, "status") == {"may_listen": True, "dropped": []}
+
+
+def test_nobody_hears_a_clip_once_the_chain_has_its_withdrawal(page: Page) -> None:
+    listener = page.join("Bo")
+    assert "Sentence number 0." in str(page.ask(listener, "listen"))
+    page.campaign.history.emit(Revoked, job_id=1, submission_id=FIRST)
+    assert "Sentence number 0." not in str(page.ask(listener, "listen"))

@@ -69,7 +69,7 @@ class Page:
 
 @pytest.fixture
 async def page(book: PeopleStore, tmp_path: Path) -> AsyncIterator[Page]:
-    people = HostedPeople(book, {CODE: GroupCode(1, PLACES)}.get, Wallet.create())
+    people = HostedPeople(book, {CODE: GroupCode(1, PLACES)}.get, Wallet.create(), MagicMock())
     relayer = MagicMock(policy=lambda _: POLICY, prompts=lambda _: None)
     relayer.submit.return_value = MagicMock(id="1", commitment=bytes(32))
     gateway = Gateway(PeopleDataApi(relayer, book, tmp_path).routes(), access=AccessApi(people))

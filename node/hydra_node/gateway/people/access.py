@@ -20,6 +20,7 @@ from aiohttp.typedefs import Handler
 from cachetools import TTLCache
 
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.collection.folder import Collections
 from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.web.server import read_json
 
@@ -58,11 +59,13 @@ class HostedPeople:
         book: The people who have joined.
         find_code: Returns the open invitation with the untrusted secret from a scanned link, or None if there is none.
         operator: The host's account in the contracts, whose signature lets a person contribute to any campaign.
+        collections: Where the host keeps what its people give.
     """
 
     book: PeopleStore
     find_code: Callable[[str], GroupCode | None]
     operator: Wallet
+    collections: Collections
 
 
 class _Application(msgspec.Struct):

@@ -16,6 +16,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.enums import Kind
+from hydra_node.collection.folder import Collection
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data.campaigns import MAX_WORKERS, PROMPT_SIDE
@@ -25,7 +26,7 @@ from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, download_policy, policy_source
-from hydra_node.roles.sponsor.campaigns.review import intake, votes
+from hydra_node.roles.sponsor.campaigns.review import indexing, intake, recording, votes
 from hydra_node.roles.sponsor.campaigns.review.exchange import serve_votes
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewLedger
 from hydra_node.web.server import read_json
@@ -79,10 +80,16 @@ class ListeningApi:
             if opened.kind != Kind.CAMPAIGN or not job_state(history, campaign).started_at:
                 continue
             policy = await asyncio.to_thread(download_policy, self._host.ipfs, *policy_source(history, campaign))
-            delivery = intake.delivery_of(self._client, self._host, campaign, policy)
+            delivery = intake.delivery_of(self._client, self._host, campaign, policy, self._ledger.collections)
             if delivery.has_recordings:
                 await intake.receive_checks(self._client, self._host, delivery, self._ledger)
+                if collection := delivery.collection:
+                    await asyncio.to_thread(self._record_checks, collection)
         await asyncio.to_thread(self._discard_removed)
+
+    def _record_checks(self, collection: Collection) -> None:
+        indexing.index(self._ledger, collection, is_over=False)
+        recording.record_news(self._ledger, collection, has_votes=True)
 
     def _discard_removed(self) -> None:
         """Discard the votes of removed people. It is repeated, since a vote may be on its way during a removal."""
@@ -108,6 +115,7 @@ class ListeningApi:
         if asked.action is _Action.VOTE:
             votes.cast_vote(self._ledger, listener, asked.ticket, asked.verdict)
             return {}
+        intake.add_withdrawals(self._ledger, self._client.history, asked.campaign)
         clip = votes.assign_clip(self._ledger, listener)
         if clip is None:
             return {}

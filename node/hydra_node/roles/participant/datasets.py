@@ -20,6 +20,7 @@ from hydra_node.events import Busy, Listener, Notice, Topic
 from hydra_node.ipfs.atomic_files import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.roles.participant.own_host import is_own_host_down, readable_collections
 from hydra_node.roles.participant.withdrawals import CurrentDataset, apply_withdrawals
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
@@ -32,7 +33,7 @@ _WRITERS = {"": exporting.export_folder, ".parquet": exporting.export_parquet, "
 
 def reachable_chain(session: Session) -> ChainClient | None:
     """Return a read-only connection to the chain, or None if no network is configured or its endpoint is down."""
-    if not session.has_network:
+    if not session.has_network or is_own_host_down(session):
         return None
     try:
         return session.reader
@@ -51,7 +52,7 @@ def current_dataset(session: Session, cid: Cid) -> CurrentDataset:
 
     def fetch(ipfs: IpfsClient) -> CurrentDataset:
         session.report(Busy("waiting for the download"))
-        current = apply_withdrawals(ipfs, cid, client, session.report)
+        current = apply_withdrawals(ipfs, cid, client, session.report, readable_collections(session))
         if is_new and current.cid == str(cid):
             # Only a root has provider records. A later peer would find it stored, and not learn who has its blocks.
             ipfs.pin(cid, timeout=PULL_TIMEOUT)
@@ -124,7 +125,8 @@ def run_with_peers(session: Session, work: Callable[[IpfsClient], T], client: Ch
     """
 
     async def run(_report: Listener) -> T:
-        async with WalletNode(session).guest(client) as host:
+        node = WalletNode(session)
+        async with node.unconnected() if is_own_host_down(session) else node.guest(client) as host:
             return await asyncio.to_thread(work, host.ipfs)
 
     return session.run(run)

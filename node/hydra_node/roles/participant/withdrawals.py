@@ -13,6 +13,8 @@ from msgspec.structs import replace
 from hydra_node.chain.bindings.events import Revoked
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
+from hydra_node.collection.folder import Collections
+from hydra_node.collection.state import Upload
 from hydra_node.datasets import items, sharded
 from hydra_node.datasets.campaign_manifest import Manifest, Reference, load_reference, save
 from hydra_node.datasets.errors import InvalidDataError
@@ -45,12 +47,20 @@ def network_name(client: ChainClient) -> str:
     return f"{chain_name(client.rpc)}-{client.escrow.address}"
 
 
-def find_withdrawn(client: ChainClient, lineage: Lineage, report: Listener) -> set[RowOrigin]:
-    """Return the submissions in a dataset's `lineage` that were withdrawn on this chain, and report their number."""
-    network = network_name(client)
-    client.history.refresh()
-    revoked = {event.submission_id for event in client.history.find(Revoked)}
-    withdrawn = {each for each in lineage.origins if each.network == network and each.submission in revoked}
+def find_withdrawn(
+    client: ChainClient | None, lineage: Lineage, report: Listener, collections: Collections | None = None
+) -> set[RowOrigin]:
+    """Return the submissions in a dataset's `lineage` that a chain or a host's collections know to be withdrawn.
+
+    Their number is reported.
+    """
+    withdrawn = set()
+    if client:
+        network = network_name(client)
+        client.history.refresh()
+        revoked = {event.submission_id for event in client.history.find(Revoked)}
+        withdrawn = {each for each in lineage.origins if each.network == network and each.submission in revoked}
+    withdrawn |= {origin for origin, upload in _uploads_of(lineage, collections).items() if upload.withdrawn}
     if withdrawn:
         rows = lineage.count(withdrawn)
         text = (
@@ -61,7 +71,18 @@ def find_withdrawn(client: ChainClient, lineage: Lineage, report: Listener) -> s
     return withdrawn
 
 
-def apply_withdrawals(ipfs: IpfsClient, cid: Cid, client: ChainClient | None, report: Listener) -> CurrentDataset:
+def _uploads_of(lineage: Lineage, collections: Collections | None) -> dict[RowOrigin, Upload]:
+    """Return the upload of each submission in a lineage that one of the `collections` holds."""
+    if collections is None or not lineage.origins:
+        return {}
+    states = {(each.terms.network, each.terms.campaign): each.state for each in collections.all()}
+    known = ((each, states.get((each.network, each.campaign))) for each in lineage.origins)
+    return {each: upload for each, state in known if state and (upload := state.with_submission(each.submission))}
+
+
+def apply_withdrawals(
+    ipfs: IpfsClient, cid: Cid, client: ChainClient | None, report: Listener, collections: Collections | None = None
+) -> CurrentDataset:
     """Return the dataset `cid` or, if contributors have withdrawn rows of it, a stored copy without those.
 
     Args:
@@ -69,6 +90,7 @@ def apply_withdrawals(ipfs: IpfsClient, cid: Cid, client: ChainClient | None, re
         cid: A campaign's dataset, or any other.
         client: The chain that records withdrawals, or None if there is none to ask.
         report: Receives what was left out, and a warning for rows that could not be checked.
+        collections: The collections of this machine's own host, which know the withdrawals without a chain.
 
     Raises:
         InvalidDataError: No row is left.
@@ -77,17 +99,17 @@ def apply_withdrawals(ipfs: IpfsClient, cid: Cid, client: ChainClient | None, re
     identity = str(cid)
     if isinstance(data, sharded.CampaignDataset):
         identity = data.manifest.selection or identity
-    unknown = {each.network for each in data.lineage.origins}
-    withdrawn: set[RowOrigin] = set()
+    origins = data.lineage.origins
+    withdrawn = find_withdrawn(client, data.lineage, report, collections) if origins else set()
+    unknown = {each.network for each in origins.difference(_uploads_of(data.lineage, collections))}
     if client and unknown:
         unknown.discard(network_name(client))
-        withdrawn = find_withdrawn(client, data.lineage, report)
     if unknown:
         text = f"WARNING: {cid} may hold withdrawn items; to leave them out, connect to the network that collected it"
         report(Notice(text))
     if withdrawn:
         cid = _copy_without(ipfs, data, withdrawn)
-    return CurrentDataset(str(cid), identity, data.lineage.origins - withdrawn, is_checked=not unknown)
+    return CurrentDataset(str(cid), identity, origins - withdrawn, is_checked=not unknown)
 
 
 def manifest_without(ipfs: IpfsClient, manifest: Manifest, withdrawn: Collection[RowOrigin]) -> Manifest:

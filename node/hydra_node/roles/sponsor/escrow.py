@@ -15,6 +15,7 @@ from hydra_node.events import Listener, Notice, TokensMoved, Topic
 from hydra_node.protocol.terms import validator_stake
 from hydra_node.roles.participant.account import job_name
 from hydra_node.roles.participant.escrow import wait_for_committee
+from hydra_node.roles.sponsor.closing import close_collection
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import report_if_canceled
 from hydra_node.session.session import Session
@@ -94,6 +95,8 @@ def cancel(session: Session, number: int) -> None:
     is_own = client.escrow.job(number).sponsor == client.address
     name = job_name(client, number) if is_own else f"somebody else's {job_name(client, number)}"
     session.confirm(f"Cancel {name}? Work that has begun is still paid.")
+    if not client.escrow.job(number).ended_at:
+        close_collection(session, number)
     client.history.refresh()
     lifecycle.advance(client, number)
     job = client.escrow.job(number)

@@ -1,17 +1,22 @@
 """Resolve the ways in which users name data: a path, a dataset's CID, `campaign:N`, or a handle of the Python API."""
 
+import asyncio
 import re
+import sqlite3
 from os import PathLike
 from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
 
-from hydra_node.chain.contracts.lifecycle import current_phase
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import current_phase, wait_for
 from hydra_node.chain.enums import Kind
 from hydra_node.datasets.importing import dataset_cid
-from hydra_node.errors import InvalidOptionError
+from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.roles.participant.datasets import current_dataset
 from hydra_node.roles.participant.listing import require_job
+from hydra_node.roles.participant.own_host import is_own_host_down, readable_collections
 from hydra_node.roles.sponsor.campaigns.follow import resume, snapshot
+from hydra_node.roles.sponsor.campaigns.snapshots import CampaignFailedError, read_collection
 from hydra_node.session.session import Session
 
 
@@ -26,6 +31,8 @@ class DataHandle(Protocol):
 Source = str | Path | DataHandle
 """Anything that names data: a file or folder, a dataset's CID, "campaign:N", or a `Campaign` or `Dataset` handle."""
 
+SCORES_PATIENCE_SECONDS = 120.0
+"""How long a host's owner waits for a closed campaign's final scores, before the earlier checks stand in for them."""
 _CAMPAIGN = "campaign:"
 
 
@@ -68,15 +75,30 @@ def resolve_with_identity(session: Session, source: Source) -> tuple[str, str]:
 
 
 def look_up(session: Session, source: Source) -> str:
-    """Turn a data source into a path or a CID that can be read. Only a campaign needs a chain and a wallet.
+    """Turn a data source into a path or a CID that can be read.
 
     A campaign becomes the CID of its reviewed dataset. An open one gives what has come so far. For one that has closed,
-    this waits for the final scores.
+    this waits for the final scores. That needs a chain and a wallet, unless this home has the campaign's collection.
     """
     check_source("the data", source)
     number = _campaign_number(source)
     if number is None:
         return _name_of(source)
+    collections = readable_collections(session)
+    collection = collections and collections.get(number)
+    if not collection:
+        return _ask_network(session, number)
+    if session.has_network and not is_own_host_down(session):
+        try:
+            return _ask_network(session, number, SCORES_PATIENCE_SECONDS)
+        except CampaignFailedError:
+            raise
+        except (HydraError, sqlite3.DatabaseError) as error:
+            session.note(f"WARNING: going on with what {collection.path} holds, because: {error}")
+    return str(session.run(lambda report: read_collection(session, report, collection)))
+
+
+def _ask_network(session: Session, number: int, patience: float | None = None) -> str:
     client = session.signer
     require_job(client, number, Kind.CAMPAIGN)
     job = client.escrow.job(number)
@@ -85,7 +107,17 @@ def look_up(session: Session, source: Source) -> str:
         if not job.canceled_at and (not job.started_at or client.history.now < job.work_end):
             return str(session.run(lambda report: snapshot(session, report, number)))
         session.note(f"waiting for the end of campaign {number}: {current_phase(client, number)}")
+        if patience is not None:
+            session.run(lambda _report: _await_end(client, number, patience))
     return str(session.run(lambda report: resume(session, report, number)))
+
+
+async def _await_end(client: ChainClient, number: int, seconds: float) -> None:
+    try:
+        await asyncio.wait_for(wait_for(client, number, lambda job: job.ended_at, "its end"), seconds)
+    except TimeoutError:
+        remedy = f"to wait for them, run: {client.command(f'job wait {number}')}"
+        raise HydraError(f"campaign {number} has no final scores yet", remedy=remedy) from None
 
 
 def _name_of(source: Source) -> str:

@@ -4,12 +4,13 @@ import asyncio
 from functools import partial
 from typing import NamedTuple
 
-from hydra_node.chain.bindings.events import JobEnded, Revealed, Revoked
+from hydra_node.chain.bindings.events import JobEnded, Revealed
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rewards import RewardTree
 from hydra_node.chain.rpc import greeting
+from hydra_node.collection.folder import Collection
 from hydra_node.datasets import campaign_manifest
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Manifest, Reference, load_reference
 from hydra_node.errors import HydraError
@@ -25,22 +26,19 @@ from hydra_node.protocol.jobs.job_files import pin_result
 from hydra_node.protocol.settlements import explain_missing_result
 from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.participant.withdrawals import find_withdrawn, manifest_without, network_name
-from hydra_node.roles.sponsor.campaigns.review import intake
+from hydra_node.roles.sponsor.campaigns.review import indexing, intake, recording
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.exchange import exchange_votes
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.screening import Screening
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review
+from hydra_node.roles.sponsor.campaigns.snapshots import CampaignFailedError, add_payloads, describe_left_out
 from hydra_node.roles.sponsor.escrow import collect_refund, hint_at_resuming, serve_inputs
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system import power
 from hydra_node.system.terminal import pluralize
-
-
-class CampaignFailedError(HydraError):
-    """A campaign has no dataset, because no item was accepted and kept, or because it ended without a result."""
 
 
 class _Received(NamedTuple):
@@ -95,6 +93,17 @@ async def keep_review_current(client: ChainClient, host: Host, campaign: int, co
     await intake.repeat_update(update, is_over=lambda: lifecycle.job_state(client.history, campaign).ended_at)
 
 
+async def fill_collection(session: Session, report: Listener, number: int) -> None:
+    """On a host, put all that its nodes and its review know of a campaign into the campaign's collection."""
+    client = session.signer
+    collections = ReviewLedger.of(session.config.home, client).collections
+    assert collections is not None
+    async with WalletNode(session).guest(client) as host:
+        policy = await asyncio.to_thread(download_policy, host.ipfs, *policy_source(client.history, number))
+        await asyncio.to_thread(intake.open_collection, collections, client, host.ipfs, number, policy)
+        await _receive(client, host, number, session.config, report)
+
+
 def review(session: Session, number: int) -> Review:
     """Download and screen what a campaign has received so far, and return its sponsor's `Review` of that.
 
@@ -135,18 +144,21 @@ async def _build(client: ChainClient, host: Host, campaign: int, config: Config,
     await asyncio.to_thread(client.history.refresh)
     policy, delivery, ledger, screened, scores = await _receive(client, host, campaign, config, report)
     # Withdrawn submissions are removed last, so that the manifest's `selection` does not depend on them.
-    submissions = screened | {event.submission_id for event in client.history.find(Revoked, job_id=campaign)}
+    query = "SELECT submission FROM submissions WHERE campaign = ? AND is_withdrawn"
+    submissions = screened | {row["submission"] for row in await asyncio.to_thread(ledger.read, query, campaign)}
     empty = await asyncio.to_thread(_empty_manifest, client, host, policy, scores)
     manifest, left_out = await asyncio.to_thread(apply_review, ledger, campaign, submissions, empty)
     if not manifest.entries and not left_out:
         raise _failure(client, campaign, "nothing was accepted")
-    reasons = ", ".join(f"{count:,} {reason}" for reason, count in left_out.most_common())
+    reasons = describe_left_out(left_out)
     remedy = f"to see or restore them, run: {client.command(f'campaign review {campaign}')}"
     if client.sender is not None and client.address != delivery.sponsor:
         remedy = "only the campaign's sponsor can restore them"
     if not manifest.entries:
         raise CampaignFailedError(f"all items of campaign {campaign} are left out ({reasons})", remedy=remedy)
-    manifest = await asyncio.to_thread(_without_withdrawn, client, host, campaign, manifest, report)
+    manifest = await asyncio.to_thread(_without_withdrawn, client, host, campaign, manifest, report, ledger=ledger)
+    if collection := delivery.collection:
+        manifest = await asyncio.to_thread(add_payloads, host, collection, manifest, report)
     if left_out:
         text = f"left out {pluralize(left_out.total(), 'item')} ({reasons}); {remedy}"
         report(Notice(text, job=campaign))
@@ -157,7 +169,7 @@ async def _build(client: ChainClient, host: Host, campaign: int, config: Config,
 
     cid = await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
     text = f"dataset {cid}: {pluralize(len(manifest), 'item')}" + (" and the reference" if manifest.reference else "")
-    if scores is None:
+    if not lifecycle.job_state(client.history, campaign).ended_at:
         text += (
             f"; campaign {campaign} is still open, so these are only the items that are checked and accepted so far, "
             f"and neither dropped nor withdrawn; to wait for all, first run: {client.command(f'job wait {campaign}')}"
@@ -172,7 +184,7 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
     It goes by the client's last poll of the chain.
 
     Raises:
-        CampaignFailedError: The campaign ended without a result.
+        CampaignFailedError: The campaign ended without a result, and this machine has no collection of it.
         ResultUnavailableError: The campaign has ended, and no peer provided the result or a submission. Calling again
             resumes the download.
         HydraError: The moderation model is unavailable. The data is stored nonetheless.
@@ -181,17 +193,22 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
     await require_reader(host, client, campaign)
     has_ended = lifecycle.job_state(client.history, campaign).ended_at
     result = final_result(client.history, campaign) if has_ended else None
-    if has_ended and result is None:
+    ledger = await asyncio.to_thread(ReviewLedger.of, config.home, client)
+    if has_ended and result is None and not ledger.collection(campaign):
         raise _failure(client, campaign, lifecycle.end_reason(client.history, campaign))
     source = policy_source(client.history, campaign)
     policy = await asyncio.to_thread(download_policy, host.ipfs, *source, timeout=None)
-    delivery = intake.delivery_of(client, host, campaign, policy)
-    ledger = await asyncio.to_thread(ReviewLedger.of, config.home, client)
+    delivery = intake.delivery_of(client, host, campaign, policy, ledger.collections)
+    collection = None
+    if ledger.collections:
+        opening = (ledger.collections, client, host.ipfs, campaign, policy)
+        collection = await asyncio.to_thread(intake.open_collection, *opening)
     await intake.receive_checks(client, host, delivery, ledger)
+    await asyncio.to_thread(_keep_in_step, ledger, collection, is_over=bool(has_ended))
 
     member = host.node.admission.own_entry if host.node.admission else None
     has_listeners = member is not None and member.account == delivery.sponsor and delivery.has_recordings
-    if has_listeners and not await exchange_votes(host, ledger, campaign):
+    if has_listeners and not collection and not await exchange_votes(host, ledger, campaign):
         text = "WARNING: the host's page does not answer, so the latest votes of listeners may be missing"
         report(Notice(text, job=campaign))
 
@@ -201,12 +218,24 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
             scores = await asyncio.to_thread(_store_result, host, campaign, result)
             await asyncio.to_thread(intake.add_scores, ledger, campaign, scores)
         await intake.store_payloads(host, delivery, ledger, report, is_final=result is not None)
-    query = "SELECT submission FROM submissions WHERE campaign = ? AND is_stored AND NOT is_withdrawn"
-    stored = {row["submission"] for row in await asyncio.to_thread(ledger.read, query, campaign)}
+    await asyncio.to_thread(_keep_in_step, ledger, collection, is_over=bool(has_ended))
+    query = "SELECT submission, needs_no_score FROM submissions WHERE campaign = ? AND is_stored AND NOT is_withdrawn"
+    rows = await asyncio.to_thread(ledger.read, query, campaign)
     # A host that has restored a backup no longer knows the later submissions, which could then not be withdrawn.
-    stored &= {event.submission_id for event in client.history.find(Revealed, job_id=campaign)}
+    revealed = {event.submission_id for event in client.history.find(Revealed, job_id=campaign)}
+    stored = {submission for submission, needs_no_score in rows if needs_no_score or submission in revealed}
     await Screening(delivery, ledger, config.moderation, report).run()
+    if collection and delivery.has_texts:
+        await asyncio.to_thread(recording.record_news, ledger, collection)
     return _Received(policy, delivery, ledger, stored, scores)
+
+
+def _keep_in_step(ledger: ReviewLedger, collection: Collection | None, *, is_over: bool) -> None:
+    """On a host, give the review's database what the collection's record knows, and the record what is new."""
+    if collection:
+        indexing.index(ledger, collection, is_over=is_over)
+        intake.update_doubts(ledger, collection.terms.campaign)
+        recording.record_news(ledger, collection)
 
 
 def _store_result(host: Host, campaign: int, result: Result) -> Scores:
@@ -220,10 +249,11 @@ def _store_result(host: Host, campaign: int, result: Result) -> Scores:
 
 
 def _without_withdrawn(
-    client: ChainClient, host: Host, campaign: int, manifest: Manifest, report: Listener
+    client: ChainClient, host: Host, campaign: int, manifest: Manifest, report: Listener, *, ledger: ReviewLedger
 ) -> Manifest:
     """Omit withdrawn submissions, also from the reference. Their data may be gone."""
-    remaining = manifest_without(host.ipfs, manifest, find_withdrawn(client, manifest.lineage, report))
+    withdrawn = find_withdrawn(client, manifest.lineage, report, ledger.collections)
+    remaining = manifest_without(host.ipfs, manifest, withdrawn)
     if not remaining.entries:
         raise _failure(client, campaign, "all accepted submissions were withdrawn")
     return remaining

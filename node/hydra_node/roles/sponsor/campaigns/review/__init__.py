@@ -10,4 +10,7 @@
 
 Start at `ledger`, the SQLite file that holds all of this. Commands, the background node and the dashboard share it. The
 host's page has a ledger of its own, so the page and the sponsor derive an item's state by the same rule.
+
+On a host, a ledger is only an index of the campaign's collection. `recording` writes into the collection's record,
+`indexing` fills a ledger from it, and `table` lists its items for people.
 """

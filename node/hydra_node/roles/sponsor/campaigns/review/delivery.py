@@ -1,9 +1,15 @@
-"""Read the submissions that a campaign has received from a node's data directory. This needs no peer and no wallet."""
+"""Read what a campaign has received, from its collection or a node's data directory. This needs no peer or wallet."""
 
+import logging
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
+from typing import Any
 
+from hydra_node.collection.entries import StoredRow
+from hydra_node.collection.files import DamagedFileError
+from hydra_node.collection.folder import Collection, Collections
 from hydra_node.datasets import dates, images, items
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.datasets.errors import InvalidDataError
@@ -15,10 +21,39 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import FileWalk
 from hydra_node.protocol.campaigns.row_view import written_texts
 
+_log = logging.getLogger(__name__)
+
 
 def submission_number(submission_id: int) -> int:
     """Convert a submission's ID on chain into its number within its campaign, which starts at 1."""
     return submission_id % 2**32
+
+
+def groups_of(columns: Sequence[Column], cells: Mapping[str, Any]) -> list[str]:
+    """Return the groups of an accepted item, such as "dialect: coast": its class, and its other categories.
+
+    The categories that a model reads are left out, since a table can have hundreds of them.
+    """
+    names = [each.name for each in columns if each.kind == "category" and each.role in ("label", "unused")]
+    return [f"{name}: {cells[name]}" for name in names if cells[name] is not None]
+
+
+class _StoredItems(Sequence[Item]):
+    """The items of an upload, each of which is read from its files only when it is needed."""
+
+    def __init__(self, collection: Collection, rows: Sequence[StoredRow]) -> None:
+        self._collection = collection
+        self._rows = rows
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __getitem__(self, index: Any) -> Any:
+        try:
+            return self._collection.read(self._rows[index])
+        except DamagedFileError as error:
+            _log.warning("%s", error)
+            return b""
 
 
 @dataclass(frozen=True)
@@ -31,6 +66,7 @@ class Delivery:
         folder: The node's data directory, in whose block store the submissions are pinned.
         columns: The columns of the campaign's items.
         prompted: The names of the columns that the sponsor supplies, such as the sentence to read.
+        host_folder: The folder of the host that keeps the campaign's collection, or "" on any other machine.
     """
 
     campaign: int
@@ -38,6 +74,12 @@ class Delivery:
     folder: str
     columns: tuple[Column, ...]
     prompted: tuple[str, ...]
+    host_folder: str = ""
+
+    @property
+    def collection(self) -> Collection | None:
+        """The campaign's collection, if this machine has it."""
+        return Collections(Path(self.host_folder)).get(self.campaign) if self.host_folder else None
 
     @cached_property
     def contributed_columns(self) -> list[Column]:
@@ -54,8 +96,13 @@ class Delivery:
         """Whether contributors record clips, which listeners can then check."""
         return any(column.kind == "audio" for column in self.contributed_columns)
 
-    def read(self, payload: str) -> tuple[Item, ...]:
-        """Return all items of a stored submission, given the CID of its payload. Raises HydraError if it is gone."""
+    def read(self, payload: str) -> Sequence[Item]:
+        """Return all items of a stored submission, given the CID of its payload. Raises HydraError if it is gone.
+
+        An item whose file in a collection is damaged has no bytes.
+        """
+        if (collection := self.collection) and (uploads := collection.state.with_payload(payload)):
+            return _StoredItems(collection, uploads[0].rows)
         walk = FileWalk(Cid.parse(payload), items.MAX_PAYLOAD_BYTES)
         chunks = []
         try:
@@ -84,18 +131,9 @@ class Delivery:
                 row[column.name] = images.encode(row[column.name])
         return row
 
-    def groups(self, item: Item) -> list[str]:
-        """Return the groups of an accepted item, such as "dialect: coast": its class, and its other categories.
-
-        The categories that a model reads are left out, since a table can have hundreds of them.
-        """
-        names = [each.name for each in self.columns if each.kind == "category" and each.role in ("label", "unused")]
-        row = items.parse(self.columns, item) if names else {}
-        return [f"{name}: {row[name]}" for name in names if row[name] is not None]
-
     def texts(self, item: Item) -> list[str]:
         """Return all that a contributor has written into an accepted item: texts, messages and categories."""
-        return written_texts(self.contributed_columns, items.parse(self.columns, item))
+        return written_texts(self.contributed_columns, items.parse(self.columns, item)) if item else []
 
     @cached_property
     def _store(self) -> BlockStore:

@@ -20,11 +20,15 @@ from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.chain.events.store import EventStore
+from hydra_node.collection.entries import Terms
+from hydra_node.collection.folder import Collection, Collections
 from hydra_node.datasets import items
+from hydra_node.datasets.campaign_manifest import load_reference
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Listener
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.arrival_checks import CheckedSubmission, fetch_checks
 from hydra_node.protocol.campaigns.clip_quality import ClipMeasures, assess_clips
@@ -32,14 +36,17 @@ from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.jobs.registration import committee_peers
-from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
+from hydra_node.roles.participant.withdrawals import network_name
+from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, groups_of
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState, ReviewLedger
+from hydra_node.roles.sponsor.campaigns.review.recording import upload_of
 from hydra_node.system.terminal import pluralize
 
 MIN_PAUSE_SECONDS, MAX_PAUSE_SECONDS = 3.0, 60.0
 _PAUSE_FACTOR = 30
 """A pause lasts this many times as long as the update before it, so that a long campaign takes little of a core."""
 _PINNED_TOGETHER = 64  # every pin is announced to peers again and again, so payloads share one
+_WITHDRAW = "UPDATE submissions SET is_withdrawn = 1 WHERE submission = ? AND NOT is_withdrawn"
 
 _log = logging.getLogger(__name__)
 
@@ -58,12 +65,37 @@ async def repeat_update(update: Callable[[], Awaitable[object]], is_over: Callab
             await asyncio.sleep(min(max(pause, MIN_PAUSE_SECONDS), MAX_PAUSE_SECONDS))
 
 
-def delivery_of(client: ChainClient, host: Host, campaign: int, policy: CampaignPolicy) -> Delivery:
-    """Return the `Delivery` that reads a campaign's submissions from the data directory of the node `host`."""
+def delivery_of(
+    client: ChainClient, host: Host, campaign: int, policy: CampaignPolicy, collections: Collections | None
+) -> Delivery:
+    """Return the `Delivery` that reads a campaign's submissions from one of `collections`, or from the node `host`."""
     prompted = policy.prompts.columns if policy.prompts else ()
-    return Delivery(
-        campaign, opening_event(client.history, campaign).sponsor, str(host.directory), policy.columns, prompted
+    sponsor = opening_event(client.history, campaign).sponsor
+    host_folder = str(collections.path.parent) if collections else ""
+    return Delivery(campaign, sponsor, str(host.directory), policy.columns, prompted, host_folder)
+
+
+def open_collection(
+    collections: Collections, client: ChainClient, ipfs: IpfsClient, campaign: int, policy: CampaignPolicy
+) -> Collection:
+    """Return a campaign's collection. A new one gets the terms and the examples of its `policy`. Blocking."""
+    collection = collections.get(campaign) or collections.create(
+        Terms(
+            campaign=campaign,
+            network=network_name(client),
+            sponsor=opening_event(client.history, campaign).sponsor,
+            title=policy.title,
+            columns=policy.columns,
+            license=policy.license,
+            consent=policy.consent,
+            languages=policy.languages,
+            prompted=policy.prompts.columns if policy.prompts else (),
+        )
     )
+    if policy.reference and collection.state.examples is None:
+        examples = load_reference(ipfs, policy.columns, Cid.parse(policy.reference))
+        collection.add_examples(examples, policy.reference_lineage)
+    return collection
 
 
 async def receive_checks(client: ChainClient, host: Host, delivery: Delivery, ledger: ReviewLedger) -> None:
@@ -96,18 +128,32 @@ def add_submissions(ledger: ReviewLedger, history: EventStore, campaign: int) ->
             submission = event.submission_id
             row = known.get(submission)
             # A host that restores a backup gives IDs to other submissions. The replacement deletes their review.
-            if row is None or (row["contributor"], row["payload"]) != (event.contributor, event.cid):
-                commit = history.latest(Committed, submission_id=submission)
+            is_new = row is None or (row["contributor"], row["payload"]) != (event.contributor, event.cid)
+            if row and not is_new and row["commitment"]:
+                continue
+            commit = history.latest(Committed, submission_id=submission)
+            if is_new:
                 invitation = commit.invitation if commit and commit.invitation != ZERO_ADDRESS else ""
                 columns = "campaign, submission, contributor, invitation, payload"
                 values = (campaign, submission, event.contributor, invitation, event.cid)
                 database.execute(f"REPLACE INTO submissions ({columns}) VALUES (?, ?, ?, ?, ?)", values)
                 positions = ((campaign, submission, index) for index in range(event.item_count))
                 database.executemany("INSERT INTO items (campaign, submission, item) VALUES (?, ?, ?)", positions)
-        update = "UPDATE submissions SET is_withdrawn = 1 WHERE submission = ? AND NOT is_withdrawn"
-        database.executemany(update, zip(withdrawn))
+            update = "UPDATE submissions SET commitment = ? WHERE submission = ?"
+            database.execute(update, (commit and commit.commitment, submission))
+        database.executemany(_WITHDRAW, zip(withdrawn))
         query = "SELECT submission FROM submissions WHERE campaign = ? AND NOT is_checked AND NOT is_withdrawn"
         return [row["submission"] for row in database.execute(query, (campaign,))]
+
+
+def add_withdrawals(ledger: ReviewLedger, history: EventStore, campaign: int) -> None:
+    """Mark at once the submissions that the chain or the campaign's collection knows to be withdrawn."""
+    withdrawn = {event.submission_id for event in history.find(Revoked, job_id=campaign)}
+    if collection := ledger.collection(campaign):
+        for upload in (each.received for each in collection.uploads() if each.withdrawn):
+            commits = history.find(Committed, job_id=campaign, commitment=bytes.fromhex(upload.commitment))
+            withdrawn |= {each.submission_id for each in commits if each.contributor == upload.contributor}
+    ledger.write(_WITHDRAW, zip(withdrawn))
 
 
 def add_checks(ledger: ReviewLedger, checks: Sequence[CheckedSubmission]) -> None:
@@ -159,13 +205,15 @@ def add_scores(ledger: ReviewLedger, campaign: int, scores: Scores) -> None:
 async def store_payloads(
     host: Host, delivery: Delivery, ledger: ReviewLedger, report: Listener, *, is_final: bool
 ) -> None:
-    """Download and pin the data of each submission that has accepted items, is not withdrawn, and is not stored yet.
+    """Download the data of each submission that has accepted items, is not withdrawn, and is not stored yet.
+
+    It goes into the campaign's collection if this machine has one, and is otherwise pinned.
 
     Raises:
         HydraError: The campaign's scores are final (`is_final`), and some data is unavailable. Before that, missing
             data is left for a later call.
     """
-    missing = await asyncio.to_thread(_missing_payloads, host, ledger, delivery.campaign)
+    missing = await asyncio.to_thread(_missing_payloads, host, ledger, delivery)
     timeout = None if is_final else FETCH_TIMEOUT
     for start in range(0, len(missing), _PINNED_TOGETHER):
         report(Busy(f"downloading: {pluralize(len(missing) - start, 'submission')} left"))
@@ -178,22 +226,26 @@ async def store_payloads(
                     raise
                 _log.info("submission %d is not stored yet: %s", each, error)
         if stored:
-            await asyncio.to_thread(host.ipfs.put_node, [*stored.values()])
+            if delivery.collection is None:
+                await asyncio.to_thread(host.ipfs.put_node, [*stored.values()])
             update = "UPDATE submissions SET is_stored = 1 WHERE submission = ?"
             await asyncio.to_thread(ledger.write, update, zip(stored))
 
 
-def _missing_payloads(host: Host, ledger: ReviewLedger, campaign: int) -> list[int]:
+def _missing_payloads(host: Host, ledger: ReviewLedger, delivery: Delivery) -> list[int]:
     """Return the IDs of the submissions to download. The ledger may have been filled from another data directory."""
-    query = """SELECT DISTINCT submission, payload, is_stored FROM reviewed
+    query = """SELECT DISTINCT submission, payload, is_stored, contributor, commitment FROM reviewed
         WHERE campaign = ? AND state != 'rejected' AND NOT is_withdrawn"""
-    rows = ledger.read(query, campaign)
-    return [each for each, payload, is_stored in rows if not (is_stored and host.store.has(Cid.parse(payload)))]
+    rows = ledger.read(query, delivery.campaign)
+    if collection := delivery.collection:
+        state = collection.state
+        return [row["submission"] for row in rows if row["commitment"] and not upload_of(state, row)]
+    return [row["submission"] for row in rows if not (row["is_stored"] and host.store.has(Cid.parse(row["payload"])))]
 
 
 def _download(host: Host, delivery: Delivery, ledger: ReviewLedger, submission: int, timeout: float | None) -> Cid:
     """Fetch a submission's data and return its CID. Items are checked again, since a validator may have lied."""
-    rows = ledger.read("SELECT payload, state FROM reviewed WHERE submission = ? ORDER BY item", submission)
+    rows = ledger.read("SELECT * FROM reviewed WHERE submission = ? ORDER BY item", submission)
     payload = Cid.parse(rows[0]["payload"])
     limit = items.payload_limit(items.max_bytes(delivery.columns), len(rows))
     found = items.unpack(host.ipfs.cat(payload, limit, timeout=timeout))
@@ -201,6 +253,9 @@ def _download(host: Host, delivery: Delivery, ledger: ReviewLedger, submission: 
         raise MalformedSubmissionError(f"submission {submission} has {len(found)} items", expected=str(len(rows)))
     accepted = {index: found[index] for index, row in enumerate(rows) if row["state"] != ItemState.REJECTED}
     items.check(delivery.columns, list(accepted.values()))
-    groups = [(json.dumps(delivery.groups(item)), submission, index) for index, item in accepted.items()]
+    if collection := delivery.collection:
+        collection.receive(found, rows[0]["contributor"], str(payload), rows[0]["commitment"], is_new=False)
+    parsed = {index: items.parse(delivery.columns, item) for index, item in accepted.items()}
+    groups = [(json.dumps(groups_of(delivery.columns, cells)), submission, index) for index, cells in parsed.items()]
     ledger.write("UPDATE items SET groups = ? WHERE submission = ? AND item = ?", groups)
     return payload

@@ -4,6 +4,8 @@ Every source of knowledge has columns of its own, and none overwrites another's.
 order checks, votes, decisions and the final scores arrive, or which process stores them. The view `reviewed` combines
 them into an item's state, and is the only place where that rule is written.
 
+On a host, all that lasts is in the record of the campaign's collection, and this database is only an index of it.
+
 The table `submissions` has a row for each revealed submission, by its ID on chain:
 
     invitation    the key of the invitation under which it was made, or ""
@@ -14,6 +16,8 @@ The table `submissions` has a row for each revealed submission, by its ID on cha
     is_reviewed   whether the sponsor has decided anything about it
     drop_all      the sponsor's `ItemVerdict` if all of it is dropped
     voted_at      a number that grows whenever its votes change
+    commitment    the hash under which it was announced, by which its collection knows it
+    needs_no_score  whether a collection holds it, and its items stay even if validators have not scored them
 
 The table `items` has a row for each of their items:
 
@@ -30,6 +34,7 @@ The table `items` has a row for each of their items:
 In the table `votes`, a row without a verdict is a clip that is assigned to a listener.
 """
 
+import logging
 import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
@@ -41,10 +46,13 @@ from typing import Self
 import msgspec
 
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.collection.folder import Collection, Collections
 from hydra_node.errors import HydraError
+from hydra_node.roles.participant.own_host import own_collections
 from hydra_node.roles.participant.withdrawals import network_name
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.system.database import open_database, transaction
+from hydra_node.system import filesystem
+from hydra_node.system.database import is_corruption, open_database, transaction
 from hydra_node.system.filesystem import private_directory
 
 AGREEING_VOTES = 2
@@ -74,10 +82,18 @@ CREATE INDEX IF NOT EXISTS by_mark ON submissions (voted_at);
 CREATE INDEX IF NOT EXISTS by_listener ON votes (listener, campaign);
 CREATE INDEX IF NOT EXISTS by_doubt ON items (campaign, doubt) WHERE {UNDECIDED};
 CREATE INDEX IF NOT EXISTS by_lot ON items (campaign, lot) WHERE {UNDECIDED};
-CREATE VIEW IF NOT EXISTS reviewed AS SELECT *,
+"""
+# A score of 0 without a reason only says that the final scores have left the item out.
+_LACKS_SCORE = """needs_no_score AND rejection IN ('', 'payload-unavailable')
+    AND NOT coalesce(score, 0) AND coalesce(score_reason, '') = ''"""
+_WITH_COLLECTIONS = f"""
+ALTER TABLE submissions ADD commitment;
+ALTER TABLE submissions ADD needs_no_score DEFAULT 0;
+DROP VIEW IF EXISTS reviewed;
+CREATE VIEW reviewed AS SELECT *,
     coalesce(score_reason, advice, '') AS reason,
     coalesce(drop_all, decision, heard) AS drop_reason,
-    CASE WHEN NOT coalesce(score > 0, advice = '', 0) THEN 'rejected'
+    CASE WHEN NOT iif({_LACKS_SCORE}, coalesce(advice, '') = '', coalesce(score > 0, advice = '', 0)) THEN 'rejected'
         WHEN drop_all NOT NULL OR decision != 'keep' THEN 'dropped'
         WHEN decision = 'keep' THEN 'kept'
         WHEN votes_against >= {AGREEING_VOTES} AND corrections IS NULL THEN 'dropped'
@@ -86,9 +102,13 @@ CREATE VIEW IF NOT EXISTS reviewed AS SELECT *,
         ELSE 'kept' END AS state,
     CASE WHEN corrections NOT NULL THEN 'corrected'
         WHEN decision = 'keep' OR votes_for >= {AGREEING_VOTES} THEN 'confirmed'
+        WHEN {_LACKS_SCORE} AND advice IS NULL THEN 'unscored'
         ELSE 'unchecked' END AS result
 FROM submissions CROSS JOIN items USING (campaign, submission);
 """
+_MIGRATIONS = (_SCHEMA, _WITH_COLLECTIONS)
+
+_log = logging.getLogger(__name__)
 
 
 class ItemState(StrEnum):
@@ -126,14 +146,39 @@ class ReviewLedger:
 
     There is one file for each network, which threads and processes may share. A change is on disk when its method
     returns or its transaction ends. Every method raises HydraError if the file is damaged.
+
+    Attributes:
+        path: The database's file.
+        collections: The network's collections, if this machine is its host.
     """
 
     path: Path
+    collections: Collections | None = None
 
     @classmethod
     def of(cls, home: Path, client: ChainClient) -> Self:
         """Return the review database for the network of `client`, which all wallets in Hydra's `home` share."""
-        return cls(home / "reviews" / f"{network_name(client)}.sqlite")
+        return cls(home / "reviews" / f"{network_name(client)}.sqlite", own_collections(home, client.rpc.host_key))
+
+    def collection(self, campaign: int) -> Collection | None:
+        """Return the collection of a campaign, if this machine is the host that has one."""
+        return self.collections.get(campaign) if self.collections else None
+
+    def discard_if_damaged(self) -> None:
+        """On a host, move a damaged file aside, so that it is filled again from the chain and the collections."""
+        if self.collections is None or not self.path.exists():
+            return
+        try:
+            with closing(open_database(self.path, _MIGRATIONS)) as database:
+                if database.execute("PRAGMA quick_check(1)").fetchone() == ("ok",):
+                    return
+        except sqlite3.DatabaseError as error:
+            if not is_corruption(error):
+                raise
+        _log.warning("%s is damaged, and is made again from the collections", self.path)
+        filesystem.replace(self.path, self.path.with_suffix(".damaged"))
+        for suffix in ("-wal", "-shm"):
+            filesystem.remove(self.path.with_name(self.path.name + suffix))
 
     @property
     def network(self) -> str:
@@ -171,11 +216,13 @@ class ReviewLedger:
     def _opened(self) -> Iterator[sqlite3.Connection]:
         private_directory(self.path.parent)
         try:
-            with closing(open_database(self.path, [_SCHEMA])) as database:
+            with closing(open_database(self.path, _MIGRATIONS)) as database:
                 database.row_factory = sqlite3.Row
                 yield database
         except sqlite3.DatabaseError as error:
             raise HydraError(
                 f"cannot use the reviews in {self.path}: {error}",
-                remedy="if the file is damaged, restore it from a backup, or delete it and review again",
+                remedy="run: hydra-node host start"
+                if self.collections
+                else "free some disk space; if the file is damaged, restore it from a backup",
             ) from error

@@ -83,7 +83,7 @@ class Screening:
         Raises:
             HydraError: The classifier for hate speech is needed, but unavailable.
         """
-        await self._screen(ScreeningKind.PERSONAL_DATA, lambda: _find_personal_data)
+        await self.find_personal_data()
         if not self.delivery.has_texts:
             return
         if self.model != NO_MODEL and (pending := await self._pending(ScreeningKind.MODERATION)):
@@ -99,6 +99,10 @@ class Screening:
             self.report(Notice(text, job=self.delivery.campaign))
         else:
             self.report(Note(LIMITS))
+
+    async def find_personal_data(self) -> None:
+        """Search the items that have not been searched yet for personal data alone, which needs no model."""
+        await self._screen(ScreeningKind.PERSONAL_DATA, lambda: _find_personal_data)
 
     async def _screen(self, screen: ScreeningKind, load: Callable[[], Check]) -> None:
         pending = await self._pending(screen)

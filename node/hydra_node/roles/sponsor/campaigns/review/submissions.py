@@ -29,12 +29,13 @@ from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.atomic_files import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.roles.sponsor.campaigns.review import recording
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
 from hydra_node.roles.sponsor.campaigns.review.ledger import DROP_REASONS, ItemState, ItemVerdict, ReviewLedger
 
 PAGE_ITEMS = 24
 IN_DATASET = (ItemState.KEPT, ItemState.FLAGGED)
-_LISTED = "campaign = ? AND NOT is_withdrawn AND (is_checked OR paid_wei NOT NULL)"
+_LISTED = "campaign = ? AND NOT is_withdrawn AND (is_checked OR paid_wei NOT NULL OR needs_no_score)"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -303,10 +304,14 @@ class Review:
             database.executemany(f"UPDATE items SET {column} = ? WHERE submission = ? AND item = ?", changes)
             reviewed = {identifier for _, identifier, _ in changes}  # empty if there are no items
             database.executemany("UPDATE submissions SET is_reviewed = 1 WHERE submission = ?", zip(reviewed))
+            recording.record_change(self._ledger, database, reviewed, recording.decisions)
 
     def _decide_all(self, submission: int, reason: str | None) -> None:
-        change = (reason, self._rows(submission)[0]["submission"])
-        self._ledger.write("UPDATE submissions SET drop_all = ?, is_reviewed = 1 WHERE submission = ?", [change])
+        identifier = self._rows(submission)[0]["submission"]
+        with self._ledger.writing() as database:
+            update = "UPDATE submissions SET drop_all = ?, is_reviewed = 1 WHERE submission = ?"
+            database.execute(update, (reason, identifier))
+            recording.record_change(self._ledger, database, [identifier], recording.decisions)
 
     def _describe(self, row: sqlite3.Row, submitted: item_codec.Item | None) -> ReviewedItem:
         check = row_check(row)

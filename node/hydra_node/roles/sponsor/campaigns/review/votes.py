@@ -16,6 +16,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from hydra_node.errors import HydraError
+from hydra_node.roles.sponsor.campaigns.review import recording
 from hydra_node.roles.sponsor.campaigns.review.ledger import AGREEING_VOTES, UNDECIDED, ItemVerdict, ReviewLedger
 
 DOUBTFUL = 0.5
@@ -46,7 +47,7 @@ WHERE campaign = ? AND listener = ? AND verdict IS NULL AND NOT is_withdrawn"""
 _BY_DOUBT, _BY_LOT = f"AND doubt >= {DOUBTFUL} ORDER BY doubt DESC", "ORDER BY lot"
 _NEXT_CLIP = f"""SELECT submission, item, payload FROM items CROSS JOIN submissions USING (campaign, submission)
 WHERE campaign = :campaign AND {UNDECIDED} AND NOT is_withdrawn
-AND contributor != :account
+AND drop_all IS NULL AND corrections IS NULL AND contributor != :account
 AND NOT EXISTS (SELECT 1 FROM votes WHERE (submission, item, listener) = (items.submission, items.item, :account))
 AND {AGREEING_VOTES} > max(votes_for, votes_against) + (SELECT count(*) FROM votes
     WHERE (submission, item) = (items.submission, items.item) AND verdict IS NULL AND assigned_at > :reserved_since)"""
@@ -130,6 +131,7 @@ def cast_vote(ledger: ReviewLedger, listener: ClipListener, ticket: str, verdict
         vote = (verdict if held["is_undecided"] else ItemVerdict.SKIP, held["submission"], ticket)
         database.execute("UPDATE votes SET verdict = ? WHERE submission = ? AND ticket = ?", vote)
         count_votes(database, [held["submission"]])
+        recording.record_change(ledger, database, [held["submission"]], recording.votes)
 
 
 def discard_votes(ledger: ReviewLedger, account: str) -> None:
@@ -137,7 +139,9 @@ def discard_votes(ledger: ReviewLedger, account: str) -> None:
     with ledger.writing() as database:
         rows = database.execute("SELECT submission FROM votes WHERE listener = ?", (account,)).fetchall()
         database.execute("DELETE FROM votes WHERE listener = ?", (account,))
-        count_votes(database, {row["submission"] for row in rows})
+        changed = {row["submission"] for row in rows}
+        count_votes(database, changed)
+        recording.record_change(ledger, database, changed, recording.votes)
 
 
 def count_votes(database: sqlite3.Connection, submissions: Iterable[int]) -> None:
