@@ -71,6 +71,9 @@ def infer_columns(
             columns.append(replace(column, shape=(text_bytes,)))
         else:
             columns.append(replace(column, shape=(_limit(table, column, len(inferred)),)))
+    if table.lineage.origins:
+        # Everybody reads the policy, and these values are what an earlier campaign's people typed about themselves.
+        columns = [replace(column, names=()) if column.role == "unused" else column for column in columns]
     columns = [_with_wanted_groups(column, wants) for column in columns]
     RowView(tuple(columns)).check()
     return tuple(columns)
