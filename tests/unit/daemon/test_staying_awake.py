@@ -58,7 +58,12 @@ def test_a_server_without_a_desktop_says_nothing_and_tries_again(
     monkeypatch.setattr(power, "RETRY_SECONDS", 0.01)
     caplog.set_level(logging.INFO)
     attempts = threading.Semaphore(0)
-    with power.stay_awake(lambda: attempts.release() or True):
+
+    def is_working() -> bool:
+        attempts.release()
+        return True
+
+    with power.stay_awake(is_working):
         assert all(attempts.acquire(timeout=HUNG_SECONDS) for _ in range(3))
     assert (caplog.text, recwarn.list) == ("", [])
 

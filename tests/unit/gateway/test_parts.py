@@ -1,6 +1,7 @@
 """An upload that arrives in parts is the same upload, and unfinished ones are bounded."""
 
 from typing import Any
+from unittest.mock import Mock
 
 import aiohttp
 import pytest
@@ -24,8 +25,8 @@ def sender(address: str) -> dict[str, Any]:
 
 
 async def test_parts_are_joined_in_order_and_used_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    bodies, parse = [], uploads.parse
-    monkeypatch.setattr(uploads, "parse", lambda policy, body: bodies.append(bytes(body)) or parse(policy, body))
+    parse = Mock(wraps=uploads.parse)
+    monkeypatch.setattr(uploads, "parse", parse)
     async with serving() as (http, _):
         assert await send_part(http, 0, b"an abandoned attempt") == 200
         assert await send_part(http, 0, FULL[:100]) == 200
@@ -34,7 +35,7 @@ async def test_parts_are_joined_in_order_and_used_once(monkeypatch: pytest.Monke
         assert await send_part(http, 100, FULL[100:3001]) == 409  # a proxy has repeated it
         assert await finish(http, 3001, FULL[3001:]) == 200
         assert await finish(http, 3001, FULL[3001:]) == 409
-    assert bodies == [FULL]
+    assert [call.args[1] for call in parse.call_args_list] == [FULL]
 
 
 async def test_nobody_else_can_continue_an_upload() -> None:
