@@ -147,8 +147,7 @@ def plan(
             program, check = compiler.compile_draft(ipfs, draft, options, folder, note, ceiling_bytes=ceiling_bytes)
             report(Busy("fitting the baseline, a simple model to compare with"))
             prepared = finish_validation()
-        if publishes:
-            publish_validation(prepared, folder)
+        publish_validation(prepared, folder)  # in a local run too, whose checkpoints must be those of a paid job
         program_cid = ipfs.add(folder)
         other_sizes, defaults = draft.other_sizes, draft.defaults
         del draft, finish_validation  # the weights are about to be loaded again, as a trainer would load them
