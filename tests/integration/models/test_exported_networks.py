@@ -32,13 +32,14 @@ def orders(seed, count=200):
     table = pd.DataFrame({"Land": random.choice(["NA", "DE", ""], count), "code": random.choice(["007", "7"], count)})
     table["paid?"] = random.choice(["TRUE", "FALSE"], count)
     table["value"] = 1e12 + random.integers(100, size=count) / 4
-    table["month"] = random.integers(1, 13, size=count)
+    days = pd.Timestamp("2024-01-01") + pd.to_timedelta(random.integers(360, size=count), "D")
+    table["day"] = days.strftime("%d/%m/%Y")
     signals = [
         table.Land == "NA",
         table.code == "7",
         table["paid?"] == "TRUE",
         table.value > 1e12 + 12,
-        table.month > 6,
+        days.month > 6,
     ]
     return table, np.sum(signals, axis=0) + random.normal(0, 0.3, count)
 
