@@ -48,7 +48,7 @@ UNCHECKED: dict[str, Callable[[int], dict]] = {
 CHECKED: dict[str, Callable[[int], dict]] = {
     "unlabeled": lambda n: {"text": sentence(n)},
     "pairs": lambda n: {"system": "Be brief.", "prompt": sentence(n), "completion": f"yes, {sentence(n)}"},
-    "dates": lambda n: {"day": f"{n % 28 + 1}-Mar-24", "size": n + 0.5, "label": "ab"[n // 30]},
+    "dates": lambda n: {"day": f"{n % 28 + 1}-Mar-24", "size": n * 37 % 61 / 7 + n // 30 * 20, "label": "ab"[n // 30]},
     "chats": lambda n: {"messages": chat(n)},
     "tools": lambda n: {"messages": chat(n, tool_calls=[CALL]), "tools": [{"name": "level"}]},
 }
