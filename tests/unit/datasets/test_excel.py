@@ -9,7 +9,7 @@ import openpyxl
 import pytest
 
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import archives, excel
+from hydra_node.datasets.readers.parsing import archives, excel
 from tests.support.ipfs.datasets import create, named_values
 
 

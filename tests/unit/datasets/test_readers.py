@@ -18,7 +18,7 @@ from PIL import Image
 from hydra_node.datasets import images
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import to_features
-from hydra_node.datasets.readers import archives
+from hydra_node.datasets.readers.parsing import archives
 from hydra_node.datasets.readers.values import parse
 from tests.support.ipfs.datasets import create, named_values, picture, write_files
 from tests.support.systems import not_on_windows

@@ -19,8 +19,8 @@ from hydra_node.datasets.columns import MAX_ROW_BYTES
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, parts, values
 from hydra_node.datasets.readers.file_lookup import FileLookup, NameIndex
-from hydra_node.datasets.readers.formats import Records
-from hydra_node.datasets.readers.records import Record
+from hydra_node.datasets.readers.parsing.formats import Records
+from hydra_node.datasets.readers.parsing.records import Record
 from hydra_node.datasets.readers.values import Recording
 
 SUFFIXES = (*images.SUFFIXES, *audio.SUFFIXES)

@@ -12,11 +12,12 @@ from typing import Any
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError, no_effect_error
-from hydra_node.datasets.readers import ReadOptions, Report, column_roles, excel, formats, records
+from hydra_node.datasets.readers import ReadOptions, Report, column_roles
 from hydra_node.datasets.readers import media as media_files
-from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, explain_read_errors, format_of
-from hydra_node.datasets.readers.files import File, SourceContext
-from hydra_node.datasets.readers.formats import TABLES, Records
+from hydra_node.datasets.readers.parsing import excel, formats, records
+from hydra_node.datasets.readers.parsing.archives import ARCHIVES, Extractor, explain_read_errors, format_of
+from hydra_node.datasets.readers.parsing.files import File, SourceContext
+from hydra_node.datasets.readers.parsing.formats import TABLES, Records
 from hydra_node.system import file_names
 
 _KINDS = dict.fromkeys(TABLES, "table") | dict.fromkeys(images.SUFFIXES, "image") | {".txt": "text", ".md": "text"}

@@ -32,7 +32,7 @@ from hydra_node.datasets.readers import (
     pixel_scale,
     values,
 )
-from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
+from hydra_node.datasets.readers.parsing.formats import MAX_CLASSES, Records
 from hydra_node.datasets.readers.personal_data import PersonalDataScan
 from hydra_node.datasets.readers.profile import MAX_CATEGORIES, ColumnProfile, Fault
 from hydra_node.datasets.readers.sources import Source, open_source

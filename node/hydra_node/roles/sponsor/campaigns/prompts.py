@@ -17,7 +17,7 @@ from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, no_effect_error
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions, Report
-from hydra_node.datasets.readers.archives import explain_read_errors
+from hydra_node.datasets.readers.parsing.archives import explain_read_errors
 from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.splitting import DEFAULT_SHARE
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, MIN_REFERENCE, check_prompt_columns

@@ -15,9 +15,10 @@ from itertools import islice
 
 from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import headers, values
-from hydra_node.datasets.readers.files import File
-from hydra_node.datasets.readers.headers import Row
+from hydra_node.datasets.readers import values
+from hydra_node.datasets.readers.parsing import headers
+from hydra_node.datasets.readers.parsing.files import File
+from hydra_node.datasets.readers.parsing.headers import Row
 
 _DELIMITER_HINT = re.compile(r'"?sep=(.)"?\s*')  # Excel's
 _COMMON_VOICE_HEADER = ["client_id", "path"]

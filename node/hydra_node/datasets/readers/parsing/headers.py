@@ -14,7 +14,7 @@ from hydra_node.datasets import audio, unicode
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, column_names, column_roles, values
-from hydra_node.datasets.readers.files import File
+from hydra_node.datasets.readers.parsing.files import File
 
 TEXT_HEADINGS = frozenset({"text", "sentence"})
 """The headings by which a table of a single column is recognized."""

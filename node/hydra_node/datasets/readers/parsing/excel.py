@@ -12,8 +12,9 @@ from typing import IO, Any
 from xml.parsers import expat
 
 from hydra_node.datasets.columns import abbreviate
-from hydra_node.datasets.readers import Report, archives
-from hydra_node.datasets.readers.headers import TEXT_HEADINGS
+from hydra_node.datasets.readers import Report
+from hydra_node.datasets.readers.parsing import archives
+from hydra_node.datasets.readers.parsing.headers import TEXT_HEADINGS
 
 SUFFIXES = (".xlsx", ".xlsm")
 MAX_UNPACKED_BYTES = 512 * 1024 * 1024

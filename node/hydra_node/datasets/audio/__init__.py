@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import cut_off
-from hydra_node.datasets.cut_off import TOLERANCE_SECONDS
+from hydra_node.datasets.audio import cut_off
+from hydra_node.datasets.audio.cut_off import TOLERANCE_SECONDS
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.system import extras
 

@@ -14,8 +14,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import archives, delimited, excel, headers, records
-from hydra_node.datasets.readers.files import File
+from hydra_node.datasets.readers.parsing import archives, delimited, excel, headers, records
+from hydra_node.datasets.readers.parsing.files import File
 from hydra_node.datasets.readers.values import to_text
 from hydra_node.system import file_names
 

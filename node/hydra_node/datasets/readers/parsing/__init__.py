@@ -1,0 +1,5 @@
+"""Parse one file into untyped records.
+
+`formats` chooses the parser by the file's suffix, after `archives` has unpacked it and `files` has decoded its text.
+`delimited` and `excel` split it into rows, `headers` finds the columns' names, and `records` flattens the result.
+"""
