@@ -45,10 +45,16 @@ class Terms(_Entry, frozen=True, kw_only=True):
 
 
 class Examples(_Entry, frozen=True, kw_only=True):
-    """The sponsor's own examples, which are part of the dataset, and who gave them if an earlier campaign did."""
+    """The sponsor's own examples, which are part of the dataset. A later entry replaces an earlier one.
+
+    Attributes:
+        lineage: Who gave them, if an earlier campaign did.
+        payload: The CID under which the campaign's validators read them.
+    """
 
     rows: tuple[StoredRow, ...]
     lineage: Lineage = Lineage()
+    payload: str = ""
 
 
 class Closed(_Entry, frozen=True):

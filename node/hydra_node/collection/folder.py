@@ -10,8 +10,9 @@ withdrawn/N/UPLOAD/               a withdrawn upload's rows and files, until `SE
 import contextlib
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from functools import lru_cache
+from itertools import compress
 from pathlib import Path
 
 import msgspec
@@ -33,7 +34,7 @@ from hydra_node.collection.entries import (
 from hydra_node.collection.record import NAMES, RecordFiles
 from hydra_node.collection.state import CollectionState, Upload
 from hydra_node.datasets.items import Item
-from hydra_node.datasets.lineage import Lineage
+from hydra_node.datasets.lineage import Lineage, RowOrigin
 from hydra_node.errors import HydraError
 from hydra_node.system import filesystem
 
@@ -98,12 +99,13 @@ class Collection:
         with self._locked():
             self._append(decide(self.state))
 
-    def add_examples(self, examples: Sequence[Item], lineage: Lineage) -> None:
-        """Store the sponsor's own examples, which came from the submissions in `lineage`, if from any."""
+    def add_examples(self, examples: Sequence[Item], lineage: Lineage, payload: str) -> None:
+        """Store the sponsor's examples, packed as `payload`, which came from the submissions in `lineage`, if any."""
         rows, contents = self._encode(examples)
         with self._locked():
-            files.write(self.path, contents)
-            self._append([Examples(rows=rows, lineage=lineage)])
+            if self.state.examples is None:
+                files.write(self.path, contents)
+                self._append([Examples(rows=rows, lineage=lineage, payload=payload)])
 
     def receive(
         self, found: Sequence[Item], contributor: str, payload: str, commitment: bytes, *, is_new: bool = True
@@ -156,12 +158,21 @@ class Collection:
             self._append([UploadWithdrawn(upload=each.number, time=int(time.time())) for each in uploads])
             self._finish_withdrawals()
 
+    def withdraw_examples(self, origins: Container[RowOrigin]) -> None:
+        """Take out the sponsor's examples that came from these submissions to earlier campaigns."""
+        with self._locked():
+            examples = self.state.examples
+            if examples and examples.lineage.count(origins):
+                rows = tuple(compress(examples.rows, examples.lineage.rows_outside(origins)))
+                self._append([replace(examples, rows=rows, lineage=examples.lineage.without(origins))])
+                self._finish_withdrawals()
+
     def tidy(self, now: float) -> None:
         """Finish what a crash has interrupted, mend the record, and erase what was set aside long before `now`."""
         with self._locked():
             self._finish_withdrawals()
             state = self.state
-            for folder in self._set_aside.glob("[0-9]*"):
+            for folder in (each for each in self._set_aside.glob("*") if each.name.isdecimal()):
                 upload = state.uploads.get(int(folder.name))
                 if not (upload and upload.withdrawn) or now >= upload.withdrawn.time + SET_ASIDE_SECONDS:
                     filesystem.remove(folder)
@@ -172,6 +183,8 @@ class Collection:
         withdrawn = {each.number for each in state.uploads.values() if each.withdrawn}
 
         def is_withdrawn(entry: Entry) -> bool:
+            if isinstance(entry, Examples):
+                return entry != state.examples
             return isinstance(entry, Items | Decided) and entry.upload in withdrawn
 
         if not (self._record.is_damaged or state.unerased):
@@ -216,9 +229,9 @@ class Collections:
         return self._at(campaign) if exists else None
 
     def all(self) -> list[Collection]:
-        """Return all collections, oldest first."""
+        """Return all collections, oldest first, apart from those whose terms are lost until `create` mends them."""
         numbers = sorted(int(each.name) for each in self.path.glob("*") if each.name.isdecimal())
-        return list(filter(None, map(self.get, numbers)))
+        return [each for each in map(self.get, numbers) if each and each.state.terms]
 
     def create(self, terms: Terms) -> Collection:
         """Return the collection of the campaign that `terms` describe, which is created if there is none."""

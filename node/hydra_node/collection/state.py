@@ -55,7 +55,8 @@ class CollectionState:
 
     Attributes:
         uploads: The uploads by their number, including the withdrawn ones.
-        unerased: The rows of the withdrawn uploads of which the record still has texts, by the upload's number.
+        unerased: The rows of the withdrawn uploads of which the record still has texts, by the upload's number. Those
+            of replaced examples are under 0.
         entries: How many entries have been applied.
     """
 
@@ -77,6 +78,8 @@ class CollectionState:
             case Terms():
                 self.terms = entry
             case Examples():
+                if self.examples:
+                    self.unerased[0] = (*self.unerased.get(0, ()), *self.examples.rows)
                 self.examples = entry
             case Closed():
                 self.is_closed = True

@@ -36,7 +36,7 @@ from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions, restore
 from hydra_node.hosting.members import HostInvitation, HostService, MemberBook
 from hydra_node.hosting.operator_api import HostState
 from hydra_node.hosting.treasury import OPERATOR, require_this_release
-from hydra_node.hosting.upkeep import tidy_collections
+from hydra_node.hosting.upkeep import awaits_scores, erase_withdrawn, tidy_collections
 from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.p2p.identity import Identity
 from hydra_node.roles.participant import membership, networks
@@ -247,6 +247,7 @@ class HostedNetwork:
             return False
         with self._locked():
             self._boot_entry().remove()
+            self._finish_withdrawals()
             was_running = supervisor.stop(self._folder.record_file)
             # The node comes second, so that the chain's clock already stands still when it stops serving.
             if self.is_own:
@@ -389,9 +390,9 @@ class HostedNetwork:
             raise HydraError(f"cannot write the backup to {path}", expected=expected)
         with self._locked():
             self._session.report(Busy("waiting for the backup"))
+            self._finish_withdrawals()
             was_running = supervisor.stop(self._folder.record_file)
             try:
-                tidy_collections(self._folder)  # so that nothing withdrawn goes into the backup
                 write_backup(self._folder, path)
             finally:
                 if was_running:
@@ -478,6 +479,17 @@ class HostedNetwork:
             "warning: whoever you have removed since this backup is back, and revoked or replaced links work again; "
             "see `hydra-node host status` and `hydra-node people list`, and repeat what you did"
         )
+
+    def _finish_withdrawals(self) -> None:
+        """Erase what was withdrawn since the running host last did so, to keep it out of backups."""
+        if not any(self._folder.collections.set_aside.glob("*/*")):
+            return
+        try:
+            tidy_collections(self._folder)
+            if supervisor.find(self._folder.record_file, str):
+                erase_withdrawn(self._folder, lambda campaign: awaits_scores(self._chain(), campaign))
+        except (HydraError, OSError) as error:
+            self._session.note(f"warning: copies of withdrawn items may remain until the next start: {error}")
 
     def _prepare_collections(self) -> None:
         """Mend the owner's review database, and give a collection to each campaign from before there were any.

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
+from functools import partial
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
@@ -12,6 +13,7 @@ from hydra_node.hosting.folder import HostFolder
 from hydra_node.ipfs.blockstore.erasure import erase
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.roles.participant.withdrawals import withdrawn_from
 
 INTERVAL_SECONDS = 10.0
 _STORES = ("nodes/*/*/store", "host/*/nodes/*/*/store")  # the owner's and the services', within the owner's home
@@ -19,38 +21,49 @@ _STORES = ("nodes/*/*/store", "host/*/nodes/*/*/store")  # the owner's and the s
 _log = logging.getLogger(__name__)
 
 
-def tidy_collections(folder: HostFolder, is_being_scored: Callable[[int], bool] = lambda _campaign: False) -> None:
-    """Erase withdrawn items from the block stores of the host and its owner, and tidy each collection. Blocking.
+def tidy_collections(folder: HostFolder) -> None:
+    """Mend each collection, and take out of it what was withdrawn, also from the sponsor's examples. Blocking."""
+    for collection in folder.collections.all():
+        if examples := collection.state.examples:
+            collection.withdraw_examples(withdrawn_from(folder.collections, examples.lineage))
+        collection.tidy(time.time())
 
-    The items of a campaign that `is_being_scored` stay until its end. A vote would fail if its inputs vanished, so one
-    withdrawal could cost everybody else their credits.
+
+def erase_withdrawn(folder: HostFolder, is_being_scored: Callable[[int], bool]) -> None:
+    """Erase withdrawn items from the block stores of the host and its owner. Blocking.
+
+    A vote would fail if its inputs vanished, so one withdrawal could cost everybody else their credits. The items of a
+    campaign that `is_being_scored` therefore stay until its end. A sponsor's examples always stay, since anybody who
+    can read them could otherwise erase them by giving the same items and withdrawing those.
     """
     withdrawn, kept = set[str](), set[str]()
     for collection in folder.collections.all():
-        collection.tidy(time.time())
-        may_erase = not is_being_scored(collection.terms.campaign)
-        for upload in collection.uploads():
+        uploads = collection.uploads()
+        may_erase = any(each.withdrawn for each in uploads) and not is_being_scored(collection.terms.campaign)
+        for upload in uploads:
             (withdrawn if upload.withdrawn and may_erase else kept).add(upload.received.payload)
+        if examples := collection.state.examples:
+            kept.add(examples.payload)
     if payloads := [Cid.parse(each) for each in withdrawn - kept]:
         for pattern in _STORES:
             for store in folder.path.parent.glob(pattern):
                 erase(BlockStore(store), payloads)
 
 
+def awaits_scores(client: ChainClient, campaign: int) -> bool:
+    """Return whether a campaign's time for submissions is over, and its result is not final yet. Blocking."""
+    client.history.refresh()
+    job = job_state(client.history, campaign)
+    return not job.ended_at and client.history.now >= job.work_end
+
+
 async def keep_collections_tidy(folder: HostFolder, client: ChainClient) -> None:
-    """Run `tidy_collections` at intervals, until canceled. A node may fetch an item again just as it is withdrawn."""
-
-    def is_being_scored(campaign: int) -> bool:
-        collection = folder.collections.get(campaign)
-        if not (collection and any(each.withdrawn for each in collection.uploads())):
-            return False  # which spares an idle host the request
-        client.history.refresh()
-        job = job_state(client.history, campaign)
-        return not job.ended_at and client.history.now >= job.work_end
-
+    """Tidy the collections and erase at intervals, until canceled. A node may fetch an item just as it is withdrawn."""
+    steps = partial(tidy_collections, folder), partial(erase_withdrawn, folder, partial(awaits_scores, client))
     while True:
-        try:
-            await asyncio.to_thread(tidy_collections, folder, is_being_scored)
-        except (HydraError, OSError) as error:
-            _log.warning("tidying the collections is delayed: %s", error)
+        for step in steps:
+            try:
+                await asyncio.to_thread(step)
+            except (HydraError, OSError) as error:
+                _log.warning("tidying the collections is delayed: %s", error)
         await asyncio.sleep(INTERVAL_SECONDS)

@@ -18,6 +18,7 @@ from hydra_node.datasets import items
 from hydra_node.datasets.campaign_manifest import Correction
 from hydra_node.datasets.columns import Column
 from hydra_node.errors import NewerFormatError
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 
 SPEECH = (Column("audio", "audio", shape=(32_000,)), Column("text", "text", "completion", shape=(99,)))
 CHAT = [{"role": "user", "content": "ẹ"}, {"role": "assistant", "content": "b"}]
@@ -37,7 +38,7 @@ def reopened(collection):
 def give(collection, text, person="ada", **options):
     clip = np.random.default_rng(list(text.encode())).integers(-9000, 9000, 800, dtype=np.int16)
     item = items.encode(SPEECH, {"audio": clip, "text": text})
-    return collection.receive([item], person, f"cid of {hash(text)}", RANDOM.bytes(32), **options), item
+    return collection.receive([item], person, str(Cid.of(Multicodec.RAW, item)), RANDOM.bytes(32), **options), item
 
 
 def contents(collection):

@@ -13,6 +13,7 @@ import pytest
 from aiohttp import web
 
 from hydra_node.chain.bindings.events import Committed, JobOpened, Revealed, Revoked
+from hydra_node.collection.folder import Collections
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people import listening
@@ -26,6 +27,7 @@ from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, Review
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from tests.support.events import FakeHistory
 from tests.support.reviews import account, deliver, select, write_recordings
+from tests.unit.collection.test_folder import create
 
 FIRST, SECOND = 2**32 + 1, 2**32 + 2
 MEMBERS = {
@@ -230,6 +232,15 @@ async def test_votes_reach_the_sponsor_who_can_overrule_them(campaign: Campaign,
     review.restore(1)
     votes.discard_votes(campaign.page, account(3))
     assert await states() == ("kept", "")
+
+
+async def test_a_members_drops_reach_the_hosts_collection(campaign: Campaign, tmp_path: Path) -> None:
+    collection = create(tmp_path / "host")
+    collection.receive([b""], account(1), "cid", bytes([1]))
+    campaign.page = ReviewLedger(campaign.page.path, Collections(tmp_path / "host"))
+    Review(campaign.delivery, campaign.sponsor).drop(1, reason="cut_off")
+    assert await exchange.exchange_votes((await campaign.connect())("sponsor"), campaign.sponsor, 1)
+    assert [each.verdict for each in collection.uploads()[0].decided.items] == ["cut_off"]
 
 
 async def test_votes_wait_for_a_sponsor_that_lags_behind(campaign: Campaign, tmp_path: Path) -> None:

@@ -60,7 +60,7 @@ def find_withdrawn(
         client.history.refresh()
         revoked = {event.submission_id for event in client.history.find(Revoked)}
         withdrawn = {each for each in lineage.origins if each.network == network and each.submission in revoked}
-    withdrawn |= {origin for origin, upload in _uploads_of(lineage, collections).items() if upload.withdrawn}
+    withdrawn |= withdrawn_from(collections, lineage)
     if withdrawn:
         rows = lineage.count(withdrawn)
         text = (
@@ -69,6 +69,11 @@ def find_withdrawn(
         )
         report(Notice(text))
     return withdrawn
+
+
+def withdrawn_from(collections: Collections | None, lineage: Lineage) -> set[RowOrigin]:
+    """Return the submissions in a dataset's `lineage` that a host's `collections` know to be withdrawn."""
+    return {origin for origin, upload in _uploads_of(lineage, collections).items() if upload.withdrawn}
 
 
 def _uploads_of(lineage: Lineage, collections: Collections | None) -> dict[RowOrigin, Upload]:

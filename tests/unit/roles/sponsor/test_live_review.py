@@ -1,5 +1,6 @@
 """The review of an open campaign: checks, corrections, and what becomes of them when the final scores arrive."""
 
+import dataclasses
 import io
 from pathlib import Path
 from typing import Any
@@ -16,13 +17,14 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import dag
 from hydra_node.protocol.campaigns.arrival_checks import CheckedItem, CheckedSubmission
-from hydra_node.roles.sponsor.campaigns.review import display, intake
+from hydra_node.roles.sponsor.campaigns.review import display, indexing, intake
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from tests.support.events import FakeHistory
 from tests.support.ipfs.files import import_file
 from tests.support.reviews import account, deliver, score, select, write_recordings, write_rows
+from tests.unit.collection.test_folder import create
 
 FIRST, SECOND, THIRD = (2**32 + number for number in (1, 2, 3))
 
@@ -153,8 +155,19 @@ async def test_a_lying_validator_gets_no_malformed_item_into_the_review(
     intake.add_submissions(ledger, history, 1)
     intake.add_checks(ledger, [CheckedSubmission(id=THIRD, items=(CheckedItem(""),))])
     host = Mock(store=store, ipfs=Mock(cat=lambda *_, **__: items.pack([b"junk"])))
-    await intake.store_payloads(host, texts, ledger, print, is_final=False)
+    await intake.store_payloads(host, texts, ledger, {THIRD}, print, is_final=False)
     assert not ledger.read("SELECT 1 FROM submissions WHERE submission = ? AND is_stored", THIRD)
+
+
+async def test_a_collection_from_a_backup_gets_nothing_that_only_the_review_remembers(
+    texts: Delivery, ledger: ReviewLedger, tmp_path: Path
+) -> None:
+    ledger.write("UPDATE submissions SET needs_no_score = 1", [()])
+    indexing.index(ledger, create(tmp_path / "host", texts.columns), is_over=False)
+    assert not ledger.read("SELECT 1 FROM submissions WHERE is_stored OR needs_no_score")
+    host, restored = Mock(), dataclasses.replace(texts, host_folder=str(tmp_path / "host"))
+    await intake.store_payloads(host, restored, ledger, (), print, is_final=True)
+    assert not host.ipfs.cat.called
 
 
 def test_corrections_and_reasons_are_shown(texts: Delivery, ledger: ReviewLedger) -> None:

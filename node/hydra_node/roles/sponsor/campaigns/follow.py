@@ -212,17 +212,17 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
         text = "WARNING: the host's page does not answer, so the latest votes of listeners may be missing"
         report(Notice(text, job=campaign))
 
+    # A host that has restored a backup no longer knows the later submissions, which could then not be withdrawn.
+    revealed = {event.submission_id for event in client.history.find(Revealed, job_id=campaign)}
     scores = None
     with explain_missing_result(client.history, campaign, f"the data of campaign {campaign}"):
         if result:
             scores = await asyncio.to_thread(_store_result, host, campaign, result)
             await asyncio.to_thread(intake.add_scores, ledger, campaign, scores)
-        await intake.store_payloads(host, delivery, ledger, report, is_final=result is not None)
+        await intake.store_payloads(host, delivery, ledger, revealed, report, is_final=result is not None)
     await asyncio.to_thread(_keep_in_step, ledger, collection, is_over=bool(has_ended))
     query = "SELECT submission, needs_no_score FROM submissions WHERE campaign = ? AND is_stored AND NOT is_withdrawn"
     rows = await asyncio.to_thread(ledger.read, query, campaign)
-    # A host that has restored a backup no longer knows the later submissions, which could then not be withdrawn.
-    revealed = {event.submission_id for event in client.history.find(Revealed, job_id=campaign)}
     stored = {submission for submission, needs_no_score in rows if needs_no_score or submission in revealed}
     await Screening(delivery, ledger, config.moderation, report).run()
     if collection and delivery.has_texts:

@@ -28,6 +28,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.transport.frames import Message
+from hydra_node.roles.sponsor.campaigns.review import recording
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.votes import count_votes
 
@@ -58,9 +59,8 @@ async def serve_votes(host: Host, history: EventStore, ledger: ReviewLedger) -> 
             raise HydraError(f"only its sponsor can review campaign {campaign}")
         if message.payload:
             decisions = msgspec.msgpack.decode(message.payload, type=list[_Decision])
-            update = "UPDATE items SET decision = ? WHERE submission = ? AND item = ? AND campaign = ?"
             # The page may not have seen a submission yet. The sponsor then sends its decisions again.
-            is_complete = ledger.write(update, [(*each, campaign) for each in decisions]) == len(decisions)
+            is_complete = _add_decisions(ledger, campaign, decisions)
             digests[campaign] = hashlib.sha256(message.payload).digest() if is_complete else b""
         return Message(digests.get(campaign, b""), msgspec.msgpack.encode(_read_votes(ledger, campaign, since)))
 
@@ -113,6 +113,19 @@ def _read_decisions(ledger: ReviewLedger, campaign: int) -> bytes:
     query = """SELECT coalesce(drop_all, decision, CASE WHEN corrections NOT NULL THEN 'keep' END), submission, item
         FROM reviewed WHERE campaign = ? AND is_reviewed ORDER BY submission, item"""
     return msgspec.msgpack.encode([tuple(row) for row in ledger.read(query, campaign)])
+
+
+def _add_decisions(ledger: ReviewLedger, campaign: int, decisions: list[_Decision]) -> bool:
+    """Store a sponsor's decisions, also in the campaign's collection, and return whether all their items are known."""
+    with ledger.writing() as database:
+        rows = database.execute("SELECT submission, item, decision FROM items WHERE campaign = ?", (campaign,))
+        known = {(submission, item): decision for submission, item, decision in rows}
+        changes = [each for each in decisions if known.get(each[1:], each[0]) != each[0]]
+        database.executemany("UPDATE items SET decision = ? WHERE submission = ? AND item = ?", changes)
+        changed = {submission for _, submission, _ in changes}
+        database.executemany("UPDATE submissions SET is_reviewed = 1 WHERE submission = ?", zip(changed))
+        recording.record_change(ledger, database, changed, recording.decisions)
+    return all(each[1:] in known for each in decisions)
 
 
 def _read_votes(ledger: ReviewLedger, campaign: int, since: int) -> list[_Voted]:

@@ -31,6 +31,9 @@ def index(ledger: ReviewLedger, collection: Collection, *, is_over: bool) -> Non
         state = collection.state
         rows = database.execute("SELECT * FROM submissions WHERE campaign = ?", (terms.campaign,)).fetchall()
         pairs = [(row, upload) for row in rows if (upload := recording.upload_of(state, row))]
+        # The database may be newer than the collection, if that has come from a backup.
+        absent = [(row["submission"],) for row in rows if row["is_stored"] and not recording.upload_of(state, row)]
+        database.executemany("UPDATE submissions SET is_stored = 0, needs_no_score = 0 WHERE submission = ?", absent)
         known = {upload.number for _, upload in pairs}
         if is_over:
             missing = (each for each in collection.uploads() if each.number not in known and not each.withdrawn)

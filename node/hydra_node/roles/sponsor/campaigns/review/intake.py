@@ -11,7 +11,7 @@ import asyncio
 import json
 import logging
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
 
 import msgspec
 
@@ -79,8 +79,9 @@ def open_collection(
     collections: Collections, client: ChainClient, ipfs: IpfsClient, campaign: int, policy: CampaignPolicy
 ) -> Collection:
     """Return a campaign's collection. A new one gets the terms and the examples of its `policy`. Blocking."""
-    collection = collections.get(campaign) or collections.create(
-        Terms(
+    collection = collections.get(campaign)
+    if not (collection and collection.state.terms):
+        terms = Terms(
             campaign=campaign,
             network=network_name(client),
             sponsor=opening_event(client.history, campaign).sponsor,
@@ -91,10 +92,10 @@ def open_collection(
             languages=policy.languages,
             prompted=policy.prompts.columns if policy.prompts else (),
         )
-    )
+        collection = collections.create(terms)
     if policy.reference and collection.state.examples is None:
         examples = load_reference(ipfs, policy.columns, Cid.parse(policy.reference))
-        collection.add_examples(examples, policy.reference_lineage)
+        collection.add_examples(examples, policy.reference_lineage, policy.reference)
     return collection
 
 
@@ -203,9 +204,9 @@ def add_scores(ledger: ReviewLedger, campaign: int, scores: Scores) -> None:
 
 
 async def store_payloads(
-    host: Host, delivery: Delivery, ledger: ReviewLedger, report: Listener, *, is_final: bool
+    host: Host, delivery: Delivery, ledger: ReviewLedger, revealed: Container[int], report: Listener, *, is_final: bool
 ) -> None:
-    """Download the data of each submission that has accepted items, is not withdrawn, and is not stored yet.
+    """Download the data of each `revealed` submission that has accepted items, and is neither withdrawn nor stored.
 
     It goes into the campaign's collection if this machine has one, and is otherwise pinned.
 
@@ -213,7 +214,7 @@ async def store_payloads(
         HydraError: The campaign's scores are final (`is_final`), and some data is unavailable. Before that, missing
             data is left for a later call.
     """
-    missing = await asyncio.to_thread(_missing_payloads, host, ledger, delivery)
+    missing = [each for each in await asyncio.to_thread(_missing_payloads, host, ledger, delivery) if each in revealed]
     timeout = None if is_final else FETCH_TIMEOUT
     for start in range(0, len(missing), _PINNED_TOGETHER):
         report(Busy(f"downloading: {pluralize(len(missing) - start, 'submission')} left"))
