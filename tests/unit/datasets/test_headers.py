@@ -8,6 +8,7 @@ import pytest
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.models.exported import small_model
 from tests.support.ipfs.datasets import create, named_values, picture, write_files
 from tests.support.recordings import tone
 
@@ -136,3 +137,23 @@ def test_any_other_table_without_a_header_is_refused(tmp_path, form, row):
     write_files(tmp_path, RECORDINGS | {f"{n}.png": picture() for n in range(6)})
     with pytest.raises(InvalidDataError, match=r"has no header.*add a first row"):
         create(save(tmp_path, form, [row(n) for n in range(6)]))
+
+
+@pytest.mark.parametrize("below", ["# total: 6; checked", "# end of export\n\n# by Ann\n"])
+def test_comments_below_a_table_are_left_out(tmp_path, below):
+    rows = [f"{text};{label}" for text, label in zip([*TEXTS[:5], "# 1 in town"], LABELS, strict=True)]
+    table = write_files(tmp_path, {"table.csv": "\n".join(["text;label", *rows, below])})
+    data, report = create(table)
+    assert named_values(data)["label"] == LABELS and "comments below the table in line 8" in report
+
+
+def test_elans_export_is_not_read_as_running_text(tmp_path):
+    table = write_files(tmp_path, {"story.txt": "Begin Time - ss.msec\tEnd Time - ss.msec\tdefault\n0.1\t0.9\tsix\n"})
+    with pytest.raises(InvalidDataError, match="add a column file_name"):
+        create(table)
+
+
+@pytest.mark.parametrize("above", ["", "Sales;;\n", "Sales of the day\n# by Ann, 2024\n\n"])
+def test_an_exported_model_reads_a_table_below_its_titles(tmp_path, above):
+    table = write_files(tmp_path, {"table.csv": f"{above}Day;kg;label\nMon;2,5;a\n"})
+    assert small_model.read_table(table, "day").to_dict("records") == [{"Day": "Mon", "kg": "2,5", "label": "a"}]

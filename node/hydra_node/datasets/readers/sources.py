@@ -85,6 +85,8 @@ class Source:
         self._report_files(paths)
         self._labels = {} if self._kind == "table" else _folder_labels(paths, self.context.report)
         self._files = {path: self._open(path) for path in paths}
+        if self._kind == "text" and len(paths) == 1:
+            _refuse_timed_text(self._files[paths[0]])
 
     def unused_option(self) -> InvalidDataError | None:
         """Return an error if `--encoding` or `--sheet` is given but applies to none of the files, or else None."""
@@ -211,7 +213,10 @@ class Source:
         if validated and (split == "all" or not (split or has_training_split)):
             return validated
         if not listing and (len(sounds) > 1 or not tables):
-            remedy = "add a metadata.csv with the columns file_name and text, or name a table to train on it alone"
+            remedy = (
+                "add a metadata.csv with the columns file_name and text, and with start and end for parts of a long "
+                "recording; or name a table to train on it alone"
+            )
             if present := [_shown(path) for path in tables if _is_metadata(path)]:
                 remedy = f"give {present[0]} a row for each, with a name such as {_shown(sounds[0])!r} and the text"
             raise InvalidDataError(
@@ -289,6 +294,16 @@ def _is_metadata(path: Path) -> bool:
 def _name_order(path: Path) -> str:
     """Return a key that sorts files alike on every system, so that the same data gives the same dataset."""
     return unicodedata.normalize("NFC", file_names.unescape(path.name))
+
+
+def _refuse_timed_text(file: File) -> None:
+    """Refuse ELAN's export of transcripts, whose suffix would make it running text."""
+    with explain_read_errors(file.name), file.as_text("") as text:
+        if re.search(r"(?m)(^|\t)\"?Begin Time - .*\t", text.read(4096)):
+            raise InvalidDataError(
+                f"{file.name} is a table of times and transcripts",
+                remedy="add a column file_name that names the recording, and pass the folder that holds both files",
+            )
 
 
 def _read_table(file: File, path: Path) -> Records:

@@ -25,12 +25,18 @@ DESCRIPTION_FILE = "small_model.json"
 LEAF = -1  # in place of the feature that a tree's node compares
 
 
-def read_table(path: Any) -> Any:
-    """Read a CSV file into a DataFrame of strings, which keeps cells such as 007 and NA as they are."""
+def read_table(path: Any, heading: str) -> Any:
+    """Read a CSV file into a DataFrame of strings, which keeps cells such as 007 and NA as they are.
+
+    The table starts at the first line that has the `heading` of one of its columns, below any titles.
+    """
     import pandas as pd
 
-    separator = max(",\t;|", key=lambda each: pd.read_csv(path, sep=each, nrows=0).shape[1])
-    table = pd.read_csv(path, sep=separator, dtype=str, keep_default_na=False)
+    cell = rf'(^|[,\t;|])[ "]*{re.escape(heading.strip())}[ "]*([,\t;|]|$)'
+    with Path(path).open(encoding="utf-8-sig", errors="replace") as file:
+        start = next((number for number, line in enumerate(file) if re.search(cell, line, re.IGNORECASE)), 0)
+    separator = max(",\t;|", key=lambda each: pd.read_csv(path, sep=each, skiprows=start, nrows=0).shape[1])
+    table = pd.read_csv(path, sep=separator, skiprows=start, dtype=str, keep_default_na=False)
     table.attrs["sep"] = separator
     return table
 
@@ -188,7 +194,7 @@ class Predictor(NamedTuple):
         if first["kind"] in ("image", "array") and not others:
             return pd.Series([rows] if is_path else list(rows), name=first["name"]).to_frame()
         if is_path:
-            return read_table(rows)
+            return read_table(rows, first["name"])
         return pd.DataFrame([rows] if isinstance(rows, dict | pd.Series) else list(rows), dtype=object)
 
     def encode(self, table: Any) -> Any:

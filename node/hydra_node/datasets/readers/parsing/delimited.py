@@ -71,9 +71,16 @@ def read_rows(file: File) -> Generator[Row]:
         yield from _leniently(islice(lines, layout.start - 1), layout.delimiter)
         number = layout.start
         doubtful: list[str] = []
+        comments: list[Row] = []  # held back until a later row shows that they are within the table
         try:
             for row, written in _rows(lines, layout, strict=True, start=layout.start):
-                if len(written) > 1:
+                is_comment = written[0].startswith("#") and _is_comment(row, layout)
+                if comments and row.filled and not is_comment:
+                    yield from comments
+                    comments.clear()
+                if is_comment:
+                    comments.append(row)
+                elif len(written) > 1:
                     yield from _untangle(file, layout, row, written, doubtful)
                 elif any(map(str.strip, row.cells)):
                     yield row
@@ -85,8 +92,20 @@ def read_rows(file: File) -> Generator[Row]:
                 f"{file.name}, line {number}: a quotation mark does not enclose a whole cell ({error})",
                 remedy=_QUOTING_REMEDY,
             ) from error
+    if comments:
+        shown = abbreviate([row.filled[0] for row in comments], 3)
+        file.context.report(f"{file.name}: left out the comments below the table in line {comments[0].number}: {shown}")
     if doubtful:
         file.context.report(f"WARNING: {file.name}: quotation marks make one row of {abbreviate(doubtful, 5)}")
+
+
+def _is_comment(row: Row, layout: _Layout) -> bool:
+    """Return whether a row that starts with a number sign lacks the table's shape, unlike a text with a hashtag."""
+    header = layout.top[0].cells if layout.top else row.cells
+    if len(header) == 1 or row.number == layout.start or len(row.cells) > len(header):
+        return False
+    is_prose = not layout.is_spaced and all(cell.startswith(" ") for cell in row.cells[1:] if cell)
+    return row.cells[0].startswith("# ") and (len(row.cells) < len(header) or is_prose)
 
 
 def _leniently(lines: Iterable[str], delimiter: str) -> Iterator[Row]:
