@@ -105,7 +105,7 @@ def test_the_export_loads_into_the_sponsors_module(ipfs, tmp_path):
         1, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps)))
     )
     export_folder(ipfs, trained, tmp_path / "out")
-    assert "measured only on the machine" in (tmp_path / "out" / "README.md").read_text()
+    assert "measured only for the job's sponsor" in (tmp_path / "out" / "README.md").read_text()
     metrics = measured(ipfs, trained).metrics
     assert metrics["after"]["loss"] < metrics["before"]["loss"] and "accuracy" not in metrics["after"]
     loaded = build()  # with other random weights, also in its frozen layer

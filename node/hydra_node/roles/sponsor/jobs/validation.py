@@ -78,7 +78,7 @@ def fetch_validation(ipfs: IpfsClient, spec: TrainingSpec) -> Validation:
         return Validation()
     try:
         return msgspec.msgpack.decode(program.files[VALIDATION_FILE].read_bytes(), type=Validation)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         remedy = "install the version of Hydra that has created the job"
         raise UnsupportedModelError(f"cannot read the job's baseline: {error}", remedy=remedy) from error
 
