@@ -154,6 +154,21 @@ async def test_joining_takes_an_open_code_and_consent(page: Page, book: PeopleSt
     assert not book.everybody()
 
 
+async def test_a_join_whose_answer_was_lost_can_be_repeated(page: Page, book: PeopleStore) -> None:
+    outsider = await page.open(f"person={CODE}")
+
+    def application(**fields: str) -> bytes:
+        return json.dumps({"code": CODE, "name": "Ada", "consent": True, "attempt": "a" * 32} | fields).encode()
+
+    ada = await outsider.ask("/people", application())
+    assert await outsider.ask("/people", application(code="closed meanwhile")) == ada
+    assert await refusal(outsider, "/people", application(attempt="b" * 32)) == 400
+    assert (await outsider.ask("/people", application(name="Bo")))["secret"] != ada["secret"]
+    book.replace_link(book.named("Ada"))
+    assert await refusal(outsider, "/people", application()) == 400
+    assert [each.name for each in book.everybody()] == ["Ada", "Bo"]
+
+
 async def test_a_replaced_link_is_the_same_person_and_the_old_one_can_do_nothing(page: Page, book: PeopleStore) -> None:
     thief = await page.join("Ada")
     profile = await thief.ask("/people/me")

@@ -72,6 +72,7 @@ class _Application(msgspec.Struct):
     code: str
     name: Annotated[str, msgspec.Meta(max_length=200)]
     consent: Literal[True]
+    attempt: Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{32})?$")] = ""
 
 
 def person_of(request: web.Request) -> Person:
@@ -154,11 +155,15 @@ class AccessApi:
 
     async def _join(self, request: web.Request) -> web.StreamResponse:
         application = await read_json(request, _Application)
-        code = self._people.find_code(application.code)
-        if code is None:
-            raise web.HTTPForbidden(text="This code is closed or incomplete. Ask the organizer for a new one.")
+        book = self._people.book
         async with self._joining:
-            person = await asyncio.to_thread(self._people.book.join, application.name, code.invitation, code.places)
+            # A phone whose answer was lost asks again, perhaps after it has taken the code's last place.
+            person = book.with_attempt(application.name, application.attempt)
+            if person is None:
+                code = self._people.find_code(application.code)
+                if code is None:
+                    raise web.HTTPForbidden(text="This code is closed or incomplete. Ask the organizer for a new one.")
+                person = await asyncio.to_thread(book.join, application.name, *code, application.attempt)
         return web.json_response(_profile(person) | {"secret": person.secret})
 
     async def _describe(self, request: web.Request) -> web.StreamResponse:

@@ -1,4 +1,4 @@
-"""The people who use a hosted network's page, in an SQLite file that the page and the organizer's commands share.
+"""The people who use a hosted network's page, in files that the page and the organizer's commands share.
 
 A person is identified by the secret in a link, and not by anything that a browser stores. The host keeps the key of the
 person's account, which never leaves the host. Replacing the secret therefore takes everything from the old link, while
@@ -7,33 +7,27 @@ the person keeps the account with its rows, its credits and the right to withdra
 
 import contextlib
 import hashlib
+import itertools
 import re
 import secrets
-import sqlite3
-import threading
 import unicodedata
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from enum import StrEnum, auto
 from pathlib import Path
 from typing import Self
 
+from msgspec.structs import replace
+
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
-from hydra_node.system.database import open_database, transaction
+from hydra_node.gateway.people.copies import PeopleFiles, Row, hash_secret, time_after, with_later_changes
 
 MAX_NAME_LENGTH = 40
 _JOINERS = "\u200c\u200d"  # invisible, but Persian and Indic scripts need them to spell names
 # Python calls these printable, but they show nothing: fillers, variation selectors, and the blank pattern of Braille.
 _BLANKS = "\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u2800\u3164\ufe00-\ufe0f\uffa0\U000e0100-\U000e01ef"
-# A secret is looked up by its hash, so that the time of a search tells nothing about the secrets.
-_SCHEMA = """CREATE TABLE IF NOT EXISTS people (
-    number INTEGER PRIMARY KEY, name TEXT, state TEXT, invitation INTEGER, account TEXT, key BLOB, secret TEXT,
-    secret_hash BLOB UNIQUE, folded_name TEXT UNIQUE, consented_at TEXT DEFAULT CURRENT_TIMESTAMP
-);"""
-_INSERT = """INSERT INTO people (name, state, invitation, account, key, secret, secret_hash, folded_name)
-VALUES (?, ?, ?, ?, ?, ?, ?, ?)"""
-_SELECT = "SELECT number, name, state, invitation, account, key, secret FROM people"
 
 
 class PersonState(StrEnum):
@@ -78,66 +72,68 @@ class Person:
         return f"{page_url.rstrip('/')}/#person={self.secret}"
 
 
-class PeopleStore:
-    """The database of the people who have joined one hosted network's page, with their names, secrets and keys.
+class _Index:
+    """The people of one version of the table, by what requests look them up."""
 
-    Create it with `opened`. Any thread may call the methods, and a change is on disk when its method returns.
+    def __init__(self, rows: Sequence[Row]) -> None:
+        self.rows = rows
+        self.people = [_person(each) for each in rows]
+        self.by_secret_hash = {row.secret_hash: person for row, person in zip(rows, self.people, strict=True)}
+        self.by_account = {each.account: each for each in self.people}
+
+
+class PeopleStore:
+    """The people who have joined one hosted network's page, with their names, secrets and keys.
+
+    Create it with `opened`. Any thread may call the methods. When a method returns, its change is on disk in two files,
+    of which either is enough, and other processes see it.
     """
 
-    def __init__(self, reader: sqlite3.Connection, writer: sqlite3.Connection) -> None:
-        # With a connection of its own, a read never waits for a write to reach the disk. Every request makes one.
-        self._reader = reader
-        self._reading = threading.Lock()
-        self._writer = writer
-        self._writing = threading.Lock()
+    def __init__(self, files: PeopleFiles) -> None:
+        self._files = files
+        self._index = _Index(())
 
     @classmethod
     @contextlib.contextmanager
     def opened(cls, file: Path) -> Iterator[Self]:
-        """Open or create the database of people for the duration of the context.
+        """Open or create the database of people at `file`, and its copy beside it, for the duration of the context.
 
-        Raises HydraError if the file is damaged.
+        If one of the two is damaged or missing, it is written again. Raises HydraError if neither can be read.
         """
-        with contextlib.ExitStack() as stack:
-            try:
-                # The file holds private keys, and SQLite would create it readable for other users.
-                file.touch(mode=0o600)
-                writer = stack.enter_context(contextlib.closing(open_database(file, [_SCHEMA])))
-                reader = stack.enter_context(contextlib.closing(open_database(file, [_SCHEMA])))
-            except sqlite3.Error as error:
-                remedy = "free some disk space, or restore the file from a backup"
-                raise HydraError(f"cannot open {file} ({error})", remedy=remedy) from error
-            yield cls(reader, writer)
+        yield cls(PeopleFiles(file))
 
     def everybody(self) -> list[Person]:
         """Return all people, including the removed ones, in the order in which they have joined."""
-        return self._find("ORDER BY number")
+        return list(self._current().people)
 
     def count(self) -> int:
         """Return the number of people who have not been removed."""
-        with self._reading:
-            query = "SELECT count(*) FROM people WHERE state != ?"
-            return int(self._reader.execute(query, (PersonState.REMOVED,)).fetchone()[0])
+        return sum(each.state is not PersonState.REMOVED for each in self._current().people)
 
     def with_secret(self, secret: str) -> Person | None:
         """Return the person whose current link has this untrusted secret, if there is one."""
-        return next(iter(self._find("WHERE secret_hash = ?", _hash(secret))), None)
+        return self._current().by_secret_hash.get(hash_secret(secret))
 
     def with_account(self, account: str) -> Person | None:
         """Return the person whose account has this checksummed address, if there is one."""
-        return next(iter(self._find("WHERE account = ?", account)), None)
+        return self._current().by_account.get(account)
+
+    def with_attempt(self, name: str, attempt: str) -> Person | None:
+        """Return the person who has joined with this name and `attempt`, unless their link has been replaced since."""
+        return self.with_secret(_secret_of_attempt(name, attempt)) if attempt else None
 
     def named(self, name: str) -> Person:
         """Find a person by their name, in any case of letters, or by their number.
 
         Raises HydraError if there is none.
         """
-        found = self._find("WHERE folded_name = ?1 OR CAST(number AS TEXT) = ?1", fold_name(name))
-        if not found:
-            raise HydraError(f"there is no person {name[:80]!r}", remedy="see: hydra-node people list")
-        return found[0]
+        folded = fold_name(name)
+        for row in self._files.rows():
+            if folded in (row.folded_name, str(row.number)):
+                return _person(row)
+        raise HydraError(f"there is no person {name[:80]!r}", remedy="see: hydra-node people list")
 
-    def join(self, name: str, invitation: int, places: int) -> Person:
+    def join(self, name: str, invitation: int, places: int, attempt: str = "") -> Person:
         """Add a newcomer who has given consent, as an unconfirmed person with a new account and a new secret link.
 
         Args:
@@ -145,31 +141,37 @@ class PeopleStore:
             invitation: The number of the invitation whose code they have scanned.
             places: How many people that invitation admits in total. A removed person still counts, or they could come
                 back at once under a new name.
+            attempt: A random secret of the newcomer's browser, with which `with_attempt` finds the person if the answer
+                does not reach that browser.
 
         Raises:
             HydraError: The invitation is full, or the name is taken or unusable. The message is for the newcomer.
         """
         name = _clean_name(name)
-        key, secret = secrets.token_bytes(32), _new_secret()
-        account = Wallet.from_key(key).address
-        with self._changing() as db:
-            # Counted within the transaction, so that two newcomers cannot both take the last place.
-            [joined] = db.execute("SELECT count(*) FROM people WHERE invitation = ?", (invitation,)).fetchone()
-            if joined >= places:
+        key = secrets.token_bytes(32)
+        secret = _secret_of_attempt(name, attempt) if attempt else _new_secret()
+        credentials = (Wallet.from_key(key).address, key, secret, hash_secret(secret))
+        with self._files.changing() as rows:
+            # Counted under the lock, so that two newcomers cannot both take the last place.
+            if sum(each.invitation == invitation for each in rows) >= places:
                 raise HydraError("This code has admitted as many people as it can. Ask the organizer for a new one.")
-            if db.execute("SELECT 1 FROM people WHERE folded_name = ?", (fold_name(name),)).fetchone():
+            if fold_name(name) in {each.folded_name for each in rows}:
                 raise HydraError(
                     "This name is taken. If it is yours, open your own link, or ask the organizer for it. "
                     "Otherwise, add something to the name."
                 )
-            row = (name, PersonState.UNCONFIRMED, invitation, account, key, secret, _hash(secret), fold_name(name))
-            db.execute(_INSERT, row)
-        return self.named(name)
+            now = f"{datetime.now(UTC):%Y-%m-%d %H:%M:%S}"
+            row = Row(_next_number(rows), name, PersonState.UNCONFIRMED, invitation, *credentials, fold_name(name), now)
+            rows.append(row)
+        return _person(row)
 
     def set_state(self, people: Iterable[Person], state: PersonState) -> None:
-        """Give these people a new state, such as confirmed or removed, in one transaction."""
-        with self._changing() as db:
-            db.executemany("UPDATE people SET state = ? WHERE number = ?", [(state, each.number) for each in people])
+        """Give these people a new state, such as confirmed or removed, all at once."""
+        accounts = {each.account for each in people}
+        with self._files.changing() as rows:
+            for index, row in enumerate(rows):
+                if row.account in accounts:
+                    rows[index] = replace(row, state=state, state_changed_at=time_after(row.state_changed_at))
 
     def replace_link(self, person: Person) -> Person:
         """Give a person a new secret link, and return the person with it.
@@ -177,23 +179,63 @@ class PeopleStore:
         The old link stops working, and the account stays.
         """
         secret = _new_secret()
-        with self._changing() as db:
-            row = (secret, _hash(secret), person.number)
-            db.execute("UPDATE people SET secret = ?, secret_hash = ? WHERE number = ?", row)
-        return self.named(person.name)
+        with self._files.changing() as rows:
+            index = [each.account for each in rows].index(person.account)
+            now = time_after(rows[index].link_changed_at)
+            rows[index] = replace(rows[index], secret=secret, secret_hash=hash_secret(secret), link_changed_at=now)
+        return _person(rows[index])
 
-    def _find(self, condition: str, *values: object) -> list[Person]:
-        with self._reading:
-            rows = self._reader.execute(f"{_SELECT} {condition}", values).fetchall()
-        return [Person(number, name, PersonState(state), *rest) for number, name, state, *rest in rows]
+    def merge(self, other: "PeopleStore") -> None:
+        """Add the people of another store of the same network, such as a backup's, and lose nothing that is newer here.
 
-    @contextlib.contextmanager
-    def _changing(self) -> Iterator[sqlite3.Connection]:
-        try:
-            with self._writing, transaction(self._writer) as db:
-                yield db
-        except sqlite3.OperationalError as error:
-            raise HydraError(f"the host cannot save this ({error})", remedy="free some disk space on it") from error
+        A person whom both have keeps the later state and the later link, but one who is removed here stays removed. If
+        an added person's number or name now belongs to somebody else, they get the next number, or a name like "Ada 2".
+        """
+        theirs = other._files.rows()
+        with self._files.changing() as rows:
+            positions = {each.account: index for index, each in enumerate(rows)}
+            for row in theirs:
+                if (index := positions.get(row.account)) is not None:
+                    is_removed = rows[index].state == PersonState.REMOVED
+                    rows[index] = with_later_changes(
+                        rows[index], replace(row, state_changed_at=0) if is_removed else row
+                    )
+            numbers = {each.number for each in rows}
+            # Those who can keep their numbers come first, so that nobody else is given one of those.
+            for row in sorted(theirs, key=lambda each: each.number in numbers):
+                if row.account not in positions:
+                    rows.append(_beside(rows, row))
+            rows.sort(key=lambda each: each.number)
+
+    def copy_to(self, file: Path) -> None:
+        """Write a consistent copy of the people to a new database at `file`, with its second file beside it.
+
+        Other processes may change the people meanwhile. `opened(file)` opens the copy.
+        """
+        self._files.copy_to(file)
+
+    def _current(self) -> _Index:
+        index, rows = self._index, self._files.rows()
+        if index.rows is not rows:
+            index = self._index = _Index(rows)
+        return index
+
+
+def _person(row: Row) -> Person:
+    return Person(row.number, row.name, PersonState(row.state), row.invitation, row.account, row.key, row.secret)
+
+
+def _next_number(rows: Sequence[Row]) -> int:
+    return max((each.number for each in rows), default=0) + 1
+
+
+def _beside(rows: Sequence[Row], row: Row) -> Row:
+    """Return a person's row with a number and a name that none of `rows` has."""
+    taken = {each.folded_name for each in rows}
+    names = itertools.chain([row.name], (f"{row.name[: MAX_NAME_LENGTH - 4]} {count}" for count in itertools.count(2)))
+    name = next(each for each in names if fold_name(each) not in taken)
+    number = _next_number(rows) if any(each.number == row.number for each in rows) else row.number
+    return replace(row, number=number, name=name, folded_name=fold_name(name))
 
 
 def _clean_name(typed: str) -> str:
@@ -219,5 +261,6 @@ def _new_secret() -> str:
     return secrets.token_hex(16)
 
 
-def _hash(secret: str) -> bytes:
-    return hashlib.sha256(secret.encode(errors="replace")).digest()
+def _secret_of_attempt(name: str, attempt: str) -> str:
+    # With the name in it, the next person on a shared phone does not become the one whose answer was lost.
+    return hashlib.sha256(f"{attempt} {fold_name(name)}".encode(errors="replace")).hexdigest()[:32]
