@@ -72,6 +72,7 @@ class HostInvitation(msgspec.Struct, frozen=True, kw_only=True):
         places: How many people it admits to the web page, in all.
         is_revoked: Whether it admits nobody any more.
         is_for_owner: Whether it is the one with which `host start` admits the wallet of the host's owner.
+        name: What the host's owner calls it, such as a class, or "". See `MemberBook.invitation_names`.
     """
 
     number: int
@@ -80,6 +81,7 @@ class HostInvitation(msgspec.Struct, frozen=True, kw_only=True):
     places: int = 0
     is_revoked: bool = False
     is_for_owner: bool = False
+    name: str = ""
 
     @property
     def page_pass(self) -> str:
@@ -130,6 +132,11 @@ class MemberBook(msgspec.Struct, frozen=True):
         numbers = {each.number for each in self.invitations if each.is_for_owner}
         return next((member for member in reversed(self.members) if member.invitation in numbers), None)
 
+    def invitation_names(self) -> dict[int, str]:
+        """Return the names of the group's invitations by their numbers. Without a name, the first is "Code 1"."""
+        shared = (each for each in self.invitations if not each.is_for_owner)
+        return {each.number: each.name or f"Code {place}" for place, each in enumerate(shared, 1)}
+
     def with_account(self, account: str) -> GroupMember | None:
         """Return the current member with this checksummed address, if there is one."""
         return next((member for member in self.current if member.account == account), None)
@@ -151,11 +158,11 @@ class MemberBook(msgspec.Struct, frozen=True):
         valid = (each for each in self.invitations if not each.is_revoked)
         return next((each for each in valid if hmac.compare_digest(shown, each.page_pass.encode())), None)
 
-    def invite(self, secret: bytes, uses: int, places: int = 0, *, is_for_owner: bool = False) -> Self:
+    def invite(self, secret: bytes, uses: int, places: int = 0, *, is_for_owner: bool = False, name: str = "") -> Self:
         """Return a copy of the book with a further invitation, for `uses` computers and `places` people on the page."""
         number = len(self.invitations) + 1
         invitation = HostInvitation(
-            number=number, secret=secret, uses_left=uses, places=places, is_for_owner=is_for_owner
+            number=number, secret=secret, uses_left=uses, places=places, is_for_owner=is_for_owner, name=name
         )
         return replace(self, invitations=(*self.invitations, invitation))
 

@@ -53,6 +53,7 @@ from hydra_node.system.terminal import shell_command
 DEFAULT_USES = 50
 DEFAULT_PLACES = 50
 MAX_PLACES = 10_000
+MAX_INVITATION_NAME = 60
 START_SECONDS = 600.0
 _FILLED = ".filled"
 """An empty file among the collections, which says that no campaign's data is only in block stores and databases."""
@@ -76,6 +77,7 @@ class InvitationLinks:
         page_link: Admits only people, so it is the one to show to a class.
         page_link_by_address: The same for phones that cannot resolve a `.local` name. It fails when the host moves.
         has_own_certificate: Whether browsers warn of the page, because the host has made its certificate.
+        name: What the host's owner calls the invitation.
     """
 
     number: int
@@ -85,6 +87,7 @@ class InvitationLinks:
     page_link: str
     page_link_by_address: str
     has_own_certificate: bool
+    name: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -325,14 +328,22 @@ class HostedNetwork:
             )
         return members
 
-    def invite(self, uses: int = DEFAULT_USES, people: int = DEFAULT_PLACES) -> InvitationLinks:
-        """Create an invitation for up to `uses` computers and `people` users of the web page, and return its links."""
+    def invite(self, uses: int = DEFAULT_USES, people: int = DEFAULT_PLACES, *, name: str = "") -> InvitationLinks:
+        """Create an invitation for up to `uses` computers and `people` users of the web page, and return its links.
+
+        The organizer's page shows it under its `name`, such as that of a class, which no other invitation may have.
+        """
         self._require_running()
+        name = " ".join(name.split())
+        if len(name) > MAX_INVITATION_NAME:
+            raise InvalidOptionError("the name is too long", expected=f"at most {MAX_INVITATION_NAME} characters")
+        if name.casefold() in map(str.casefold, self._book().invitation_names().values()):
+            raise InvalidOptionError(f"another code is called {name!r}", remedy="choose another name")
         if not 0 <= uses <= MAX_MEMBERS:
             raise InvalidOptionError(f"invalid --uses {uses}", expected=f"0 to {MAX_MEMBERS}")
         if not 0 <= people <= MAX_PLACES or not (uses or people):
             raise InvalidOptionError(f"invalid --people {people}", expected=f"{0 if uses else 1} to {MAX_PLACES}")
-        return self._links(self._invite(uses, people), self.status().addresses)
+        return self._links(self._invite(uses, people, name=name), self.status().addresses)
 
     def allow(self, member: str, *, may_sponsor: bool = True) -> None:
         """Let a member open jobs and campaigns. At first, only the host's owner may.
@@ -659,8 +670,8 @@ class HostedNetwork:
         self._chains[pid].history.refresh()
         return self._chains[pid]
 
-    def _invite(self, uses: int, places: int = 0, *, is_for_owner: bool = False) -> HostInvitation:
-        number: int = self._rpc().request(operator_api.INVITE, uses, places, is_for_owner)
+    def _invite(self, uses: int, places: int = 0, *, is_for_owner: bool = False, name: str = "") -> HostInvitation:
+        number: int = self._rpc().request(operator_api.INVITE, uses, places, is_for_owner, name)
         return self._book().invitations[number - 1]
 
     def _links(self, invitation: HostInvitation, addresses: tuple[str, ...]) -> InvitationLinks:
@@ -679,6 +690,7 @@ class HostedNetwork:
             page_link=page_link,
             page_link_by_address=reach.page_url(folder, by_name=False) + fragment,
             has_own_certificate=reach.serves_phones_directly(options),
+            name=self._book().invitation_names().get(invitation.number, ""),
         )
 
 

@@ -11,7 +11,7 @@ STATE = "hydra_state"
 INVITE = "hydra_invite"
 """The host's JSON-RPC method that creates an invitation, and returns its number.
 
-It takes the number of computers to admit, the number of people to admit, and whether it is for the host's owner.
+It takes the numbers of computers and of people to admit, whether it is for the host's owner, and its name.
 """
 ALLOW = "hydra_allow"
 """The method that sets whether a member may open jobs. It takes the member's name or address, and a boolean."""

@@ -364,9 +364,9 @@ class RunningHost:
         async def state() -> Any:
             return msgspec.to_builtins(self._state())
 
-        async def invite(uses: int, places: int, is_for_owner: bool) -> int:
+        async def invite(uses: int, places: int, is_for_owner: bool, name: str) -> int:
             secret = secrets.token_bytes(greeting.INVITATION_SIZE)
-            self._change(partial(self._book.invite, secret, uses, places, is_for_owner=is_for_owner))
+            self._change(partial(self._book.invite, secret, uses, places, is_for_owner=is_for_owner, name=name))
             return self._book.invitations[-1].number
 
         async def allow(name: str, may_sponsor: bool) -> None:

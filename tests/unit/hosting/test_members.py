@@ -30,6 +30,11 @@ def test_an_invitation_admits_as_many_wallets_as_it_has_uses() -> None:
     assert apply(book, b"", 3) is apply(book, LATER, 3) is Refusal.INVALID_INVITATION
 
 
+def test_the_first_code_of_the_group_is_code_1_and_no_name_changes_later() -> None:
+    book = MemberBook().invite(b"own", 1, is_for_owner=True).invite(CLASS, 2).invite(LATER, 2, name="Class 5")
+    assert book.revoke(2).invite(b"last", 1).invitation_names() == {2: "Code 1", 3: "Class 5", 4: "Code 3"}
+
+
 def test_a_member_can_join_again_with_any_link_and_uses_up_nothing() -> None:
     book = admitted(MemberBook().invite(CLASS, 1), CLASS, 1).revoke(1).invite(LATER, 1)
     assert apply(book, CLASS, 1) == apply(book, LATER, 1) == book

@@ -57,8 +57,8 @@ def start(
     _show_status(output, found, [])
     usable = [each for each in found.invitations if each.uses_left or each.places_left]
     if usable:
-        # The group's link, and not one that was made later for a single person.
-        _show_invitation(output, max(usable, key=lambda each: each.uses_left + each.places_left), by_address)
+        # The oldest one, so that a later code, as for one class, never takes the place of the group's.
+        _show_invitation(output, next((each for each in usable if each.places_left), usable[0]), by_address)
     else:
         output.note("no invitation is open; for a new link, run: hydra-node host invite")
     if found.reachable_from == LOCAL_ONLY:
