@@ -256,6 +256,7 @@ class Plan(Event, frozen=True, kw_only=True):
         samples_per_s: The training speed of one core of this machine, on which the estimated times rest.
         baseline: The best cheap model, if the task has one: its `method`, its `metric` and its cross-validated `score`.
         larger_models: For speech, the larger models by name, smallest first, with their time relative to this one's.
+        predicted: The names of the columns that the model learns to predict.
         appendix: Lines on everything else that the plan has decided or estimated, such as traffic and audits.
         rate_wei: The pay for each sample that validators certify.
         cost_wei: What the sponsor spends if the job completes, with all fees.
@@ -277,6 +278,7 @@ class Plan(Event, frozen=True, kw_only=True):
     samples_per_s: float
     baseline: dict[str, Any] | None = None
     larger_models: dict[str, float] = {}
+    predicted: tuple[str, ...] = ()
     appendix: str = ""
     rate_wei: int | None = None
     cost_wei: int | None = None

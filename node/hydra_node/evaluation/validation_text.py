@@ -36,7 +36,7 @@ def warn_of_strong_baseline(baseline: Baseline, *, is_paid: bool) -> str:
     start = baseline.untrained
     if start is None or start.verdict is not Verdict.WORSE or baseline.has_failed:
         return ""
-    score = baseline.metric.format_value(start.reference.value)
+    score = baseline.metric.format_value(baseline.score.value)  # the figure that the plan gives
     return (
         f"warning: {effort} may gain nothing: it has to catch up with the baseline, whose {baseline.metric} is {score}"
     )

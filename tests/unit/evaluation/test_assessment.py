@@ -184,6 +184,14 @@ def test_a_handful_of_rows_shows_no_gain_however_large(rows: int, verdict: Verdi
     assert statistics.compare(Metric.CHARACTER_ERROR, trained, untrained).verdict is verdict
 
 
+def test_a_warning_gives_the_baseline_figure_of_the_plan() -> None:
+    held_out = [Prediction(1, 1)] * 40
+    start = statistics.compare(Metric.ACCURACY, [Prediction(0, 1)] * 40, held_out)
+    score = Estimate(0.985, 0.96, 0.99, 300)
+    baseline = Baseline(method="trees", metric=Metric.ACCURACY, score=score, held_out=start.reference, untrained=start)
+    assert warn_of_strong_baseline(baseline, is_paid=False).endswith("whose accuracy is 98.5%")
+
+
 def test_a_plan_warns_of_a_baseline_that_cannot_be_beaten() -> None:
     perfect = Estimate(1.0, 0.98, 1.0, 300)
     for score, is_warned in ((perfect, True), (SCORE, False)):

@@ -77,6 +77,7 @@ class JobPlan(NamedTuple):
         graphs: The traced graphs. While a plan holds them, opening the job's program parses nothing again.
         other_sizes: For speech, what the job would take with each usual size of the model.
         tab_bytes: For speech, the memory that the job takes in a browser's tab, or infinity if no tab has enough.
+        predicted: The names of the columns that the model learns to predict.
     """
 
     spec: TrainingSpec
@@ -95,6 +96,7 @@ class JobPlan(NamedTuple):
     graphs: Mapping[int, Graphs]
     other_sizes: Sequence[ModelSize] = ()
     tab_bytes: float = 0
+    predicted: tuple[str, ...] = ()
 
 
 @infrequent_garbage_collection()
@@ -200,7 +202,13 @@ def plan(
             graphs=program.graphs,
             other_sizes=other_sizes,
             tab_bytes=tab_bytes,
+            predicted=_predicted_columns(ipfs, spec.provenance.dataset),
         )
+
+
+def _predicted_columns(ipfs: IpfsClient, dataset: str) -> tuple[str, ...]:
+    columns = sharded.open_dataset(ipfs, Cid.parse(dataset)).used_columns() if dataset else ()
+    return tuple(each.name for each in columns if each.role in ("label", "completion"))
 
 
 def _draft(

@@ -123,6 +123,7 @@ def _report_plan(
         samples_per_s=plan.samples_per_s,
         baseline=msgspec.to_builtins(baseline),
         larger_models={each.name: each.relative_time for each in plan.other_sizes if each.relative_time > 1},
+        predicted=plan.predicted,
         appendix=details,
         **figures,
     )
