@@ -12,6 +12,16 @@ import msgspec
 from msgspec import Meta
 
 NO_LICENSE = "none"
+GROUP_ONLY = "Only for this group"
+"""What stands in place of a license for data that people have given to one group, and that nobody else may use."""
+
+
+def describe_license(name: str) -> str:
+    """Return the name of a license, or of several, with plain words for any data that is only for one group."""
+    meaning = "is only for the group that has collected it, and not to be published"
+    if name == GROUP_ONLY:
+        return f"none (the data {meaning})"
+    return f"{name} (a part of the data {meaning})" if GROUP_ONLY in name.split(" AND ") else name
 
 
 class DataTerms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

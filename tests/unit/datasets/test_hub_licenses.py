@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.datasets import sharded
+from hydra_node.datasets import combining, sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.exporting import describe, licenses
-from hydra_node.datasets.lineage import DataTerms
+from hydra_node.datasets.lineage import GROUP_ONLY, DataTerms, Lineage
 from tests.support.ipfs.datasets import Memory
 
 HUB_NAME = re.compile(r"[a-z0-9-.]+")  # from the Hub's refusal of another `license_name`
@@ -65,3 +65,18 @@ def test_the_hub_accepts_any_license(first: str, second: str) -> None:
     for header in (licenses.dataset_header(first), licenses.model_header(first, [DataTerms(license=second)])):
         assert header["license"] in licenses.HUB_LICENSES
         assert HUB_NAME.fullmatch(header.get("license_name", "absent"))
+
+
+def test_data_that_is_only_for_its_group_combines_with_other_data_and_the_cards_say_so() -> None:
+    store, columns = Memory(), [Column("text", "text")]
+    lineage = Lineage((DataTerms(GROUP_ONLY, "I agree."),))
+    ours = sharded.write(store, columns, [{"text": "ours"}], license_name=GROUP_ONLY, lineage=lineage)
+    theirs = sharded.write(store, columns, [{"text": "theirs"}], license_name="MIT")
+    parts = {str(cid): sharded.open_dataset(store, cid) for cid in (ours, theirs)}
+    combined = sharded.open_dataset(store, combining.combine(store, parts, print))
+
+    assert "- License: none (the data is only for the group that has collected it" in describe(parts[str(ours)])
+    text = describe(combined)
+    assert len(combined) == 2 and "a part of the data is only for the group" in text
+    assert "gave data only to their group, under no license" in text
+    assert licenses.model_header("mit", combined.lineage.terms)["license_name"] == "mit-and-only-for-this-group"

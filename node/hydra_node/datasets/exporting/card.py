@@ -8,7 +8,7 @@ from hydra_node.datasets import audio
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME
 from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.exporting import licenses
-from hydra_node.datasets.lineage import DataTerms
+from hydra_node.datasets.lineage import GROUP_ONLY, DataTerms, describe_license
 from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
 
 _JOINERS = "\u200c\u200d"  # Persian and Indic scripts need them
@@ -56,7 +56,7 @@ def describe(data: DatasetReader, splits: Mapping[str, Sequence[int]] | None = N
     }
     card = "---\n" + "".join(f"{key}: {json.dumps(value)}\n" for key, value in header.items() if value) + "---\n\n"
     card += f"# Hydra dataset\n\n- Rows: {len(data):,}\n- Language: {', '.join(languages) or 'not stated'}\n"
-    card += f"- License: {markdown_cell(data.license_name, None) or 'unknown'}\n- CID: {data.cid}\n"
+    card += f"- License: {markdown_cell(describe_license(data.license_name), None) or 'unknown'}\n- CID: {data.cid}\n"
     if data.has_recordings:
         card += _describe_recordings(data, splits)
     card += describe_consent(data.lineage.terms)
@@ -114,7 +114,10 @@ def describe_consent(terms: Sequence[DataTerms]) -> str:
     section = ""
     for each in terms:
         if each.consent:
-            section += f"\nContributors gave data under the license {markdown_cell(each.license)}, and agreed:\n\n"
+            given = f"under the license {markdown_cell(each.license)}"
+            if each.license == GROUP_ONLY:
+                given = "only to their group, under no license"
+            section += f"\nContributors gave data {given}, and agreed:\n\n"
             section += f"> {markdown_cell(' '.join(each.consent.split()), None)}\n"
     return f"\n## Consent\n{section}" if section else ""
 

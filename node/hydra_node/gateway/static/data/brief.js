@@ -8,6 +8,7 @@ import { canCollect } from "./fields.js";
 import { columnsAsked, listEntry, parsePreviews } from "./items.js";
 
 const RARE_CLASSES_SHOWN = 3;
+const GROUP_ONLY = "Only for this group"; // as in datasets/lineage.py
 
 /** Show what does not change while a campaign is open: its title, instructions, languages, license and consent. */
 export function showBrief(campaign) {
@@ -28,7 +29,10 @@ export function showBrief(campaign) {
   at("seen-by").textContent = campaign.is_hosted
     ? t("What you submit reaches only the host, the sponsor, confirmed people, and members who train a model on it.")
     : t("What you submit is published.");
-  at("license").textContent = t("You give it under the license {license}.", { license });
+  at("license").textContent =
+    license === GROUP_ONLY
+      ? t("It is only for this group, and may not be published.")
+      : t("You give it under the license {license}.", { license });
   at("consent-text").textContent = campaign.consent;
   field("consent").checked = false;
 }

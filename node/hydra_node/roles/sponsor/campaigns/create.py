@@ -19,7 +19,7 @@ from hydra_node.chain.rpc.greeting import HostResources
 from hydra_node.datasets import items
 from hydra_node.datasets.audio import SAMPLE_RATE
 from hydra_node.datasets.items import Item
-from hydra_node.datasets.lineage import Lineage
+from hydra_node.datasets.lineage import GROUP_ONLY, Lineage, describe_license
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Busy, Listener, Notice, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -66,6 +66,8 @@ from hydra_node.system.options import require_type
 
 MIN_DEFAULT_ITEMS = 100
 DEFAULT_SECONDS = 3600
+PUBLIC_LICENSE = "CC0-1.0"
+"""The license of a campaign that names none, on a network without a host, where anybody can read what is submitted."""
 COPIES = 4
 """How many copies of each submitted item are assumed when estimating a campaign's disk use on a network's host.
 
@@ -99,13 +101,14 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         prompts = open_prompts(session, prompt_source, request.columns, view, examples, details=request.details)
         view = prompts.view
     default_title = "Sentences to read aloud" if request.hours else "training data"
+    default_license = GROUP_ONLY if session.host_key else PUBLIC_LICENSE
     policy = CampaignPolicy.from_fields(
         title=request.title or default_title,
         instructions=request.instructions,
         columns=view.columns,
         reference_lineage=lineage,
         price_wei=1,  # decided below, with the other terms that need the chain
-        license=request.license_name,
+        license=request.license_name or default_license,
         consent=request.consent,
         max_items=request.max_items or items.MAX_ITEMS,
     )
@@ -115,7 +118,8 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     # 2. If an equal request has opened a campaign, follow that one.
     client = session.signer
     inputs = ("reference", "prompts", "encoder", "language_model")
-    key = request_key(request, client.currency, *inputs, reference=identity, prompts=prompt_source, details=False)
+    chosen = {"details": False, "license_name": "" if policy.license == default_license else policy.license}
+    key = request_key(request, client.currency, *inputs, reference=identity, prompts=prompt_source, **chosen)
     resumed = resume_opening(session, key)
     if resumed:
         session.run(partial(resume, session, number=resumed, wait=wait))
@@ -380,7 +384,8 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
     if any(policy.reference_counts) and not has_private_reference(client, policy):
         session.note("reference: anybody in this network can read all of it, and phones show some of it as examples")
     session.note(describe_readers(client))
-    session.note(f"license: {policy.license}; contributors can withdraw their items from later jobs, even once paid")
+    license_name = describe_license(policy.license)
+    session.note(f"license: {license_name}; contributors can withdraw their items from later jobs, even once paid")
     warn_if_unserved(session, offer, NO_TRAINERS)
     question = client.about_money(
         f"Escrow {amount(offer.reward, 'exact')} for '{policy.title}', {amount(offer.validator_fee, 'up')} of it for "

@@ -59,8 +59,9 @@ class CampaignRequest(Options):
     """Size limit of a text. Default: room for twice the reference's longest, in any script."""
     image_size: Annotated[int | None, Meta(ge=1)] = None
     """Pixels on the longer side, to which larger images are shrunk. Default: as in the reference, up to 128."""
-    license_name: Annotated[str, Flag("--license", common=True)] = "CC0-1.0"
-    """The one license of the reference and of all submissions."""
+    license_name: Annotated[str, Flag("--license", common=True)] = ""
+    """The one license of the reference and of all submissions. Default on a hosted network: none, so the data is only
+    for the group, and not to be published. Elsewhere, where anybody can read it: CC0-1.0."""
     consent: str = "I have the right to share this data, and everyone who appears in it has consented."
     """Statement that contributors must accept."""
     items: Annotated[int | None, Meta(ge=MIN_ITEMS), COMMON] = None

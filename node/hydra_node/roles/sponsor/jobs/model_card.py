@@ -7,7 +7,7 @@ from hydra_node.compute.spec import describe_model, job_title
 from hydra_node.datasets import columns
 from hydra_node.datasets.exporting import licenses
 from hydra_node.datasets.exporting.card import describe_consent, escape_markdown
-from hydra_node.datasets.lineage import Lineage
+from hydra_node.datasets.lineage import Lineage, describe_license
 from hydra_node.evaluation.results import Assessment
 from hydra_node.evaluation.validation_text import describe_results, markdown_table
 from hydra_node.models.exported.baseline_model import BaselineMethod
@@ -132,7 +132,9 @@ def render_card(
         "Base model revision": origin.revision,
         "Base model license": (origin.model_license or "unknown") if origin.model else "",
         "Dataset CID": origin.dataset or spec.dataset,
-        "Dataset license": repr(Lineage(origin.data_terms).license_name)[1:-1],  # untrusted, so on one line
+        "Dataset license": repr(describe_license(Lineage(origin.data_terms).license_name))[
+            1:-1
+        ],  # untrusted, so on one line
         "Training": f"{spec.steps:,} steps of {spec.global_batch:,} samples",
         "Checkpoint": f"after {pluralize(trained.step, 'step')}" + ("" if trained.is_final else ", not final"),
         "Optimizer": f"{spec.optimizer.name}, learning rate {spec.optimizer.lr:g}",
