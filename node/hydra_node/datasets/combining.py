@@ -14,6 +14,7 @@ from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.datasets.lineage import Lineage
+from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import Report, values
 from hydra_node.datasets.row_keys import row_key
 from hydra_node.datasets.spelling import distinct_names
@@ -30,12 +31,14 @@ class _Part:
         data: Its rows.
         columns: Its own version of each column that training uses.
         kept: Its further columns that are stored too.
+        pseudonyms: Replaces the names of speakers that a dataset of an earlier release has.
     """
 
     name: str
     data: sharded.DatasetReader
     columns: Sequence[Column]
     kept: Sequence[Column]
+    pseudonyms: Pseudonyms | None
 
     def rows(self, combined: Sequence[Column], speaker_column: str = "") -> Iterator[Row]:
         """Yield this source's rows, with the column names and class indices of the `combined` dataset.
@@ -51,6 +54,8 @@ class _Part:
             if speaker_column and contributor:
                 for name in {speaker_column, *audio.speaker_columns(kept)}:
                     kept[name] = pseudonym(origin.network if origin else "", kept.get(name) or contributor)
+            elif self.pseudonyms:
+                kept |= {name: self.pseudonyms.conceal(kept[name]) for name in audio.speaker_columns(kept)}
             yield used | kept
 
 
@@ -60,6 +65,7 @@ def combine(
     report: Report,
     *,
     keep: Sequence[str] = (),
+    pseudonyms: Pseudonyms | None = None,
 ) -> Cid:
     """Concatenate several datasets into a new pinned one, and return its CID.
 
@@ -71,6 +77,7 @@ def combine(
         sources: The datasets, by the names under which the user knows them.
         report: Receives a line on what each source adds.
         keep: Further columns to store, as texts. Their values are missing in the rows of a source that lacks them.
+        pseudonyms: Replaces any names of speakers in those columns.
 
     Raises:
         InvalidDataError: A source lacks a column, or has another kind of value in it.
@@ -82,7 +89,7 @@ def combine(
         matched = _match(name, data.used_columns(), wanted, report)
         unmatched = further.difference(column.name for column in matched)
         kept = [column for column in data.columns if column.name in unmatched and column.kind in values.SINGLE_KINDS]
-        parts.append(_Part(name, data, matched, kept))
+        parts.append(_Part(name, data, matched, kept, pseudonyms))
     gaps = {column.name: None for part in parts for column in part.kept}
     columns = [_merge(versions) for versions in zip(*(part.columns for part in parts), strict=True)]
     # Of a row that a file shares with a campaign's reference, only the file's copy has the kept columns.

@@ -11,6 +11,7 @@ from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.exporting.tables import write_rows
 from hydra_node.datasets.lineage import NO_LICENSE
+from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.ipfs.ipld.cid import Cid
@@ -36,7 +37,13 @@ def dataset_cid(source: str) -> Cid | None:
 
 @contextmanager
 def scan(
-    ipfs: IpfsClient, source: str, options: ReadOptions, report: Report, *, publishes: bool = False
+    ipfs: IpfsClient,
+    source: str,
+    options: ReadOptions,
+    report: Report,
+    *,
+    publishes: bool = False,
+    pseudonyms: Pseudonyms | None = None,
 ) -> Iterator[Table]:
     """Open a file, a folder, an archive or the CID of a stored dataset as a `Table`, whose rows can then be read.
 
@@ -45,14 +52,16 @@ def scan(
     """
     cid = dataset_cid(source)
     if cid is None:
-        with open_table(source, options, report, publishes=publishes) as table:
+        with open_table(source, options, report, publishes=publishes, pseudonyms=pseudonyms) as table:
             yield table
         return
     data = sharded.open_dataset(ipfs, cid)
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         file = folder / f"{cid}.parquet"
         write_rows(data, range(len(data)), file, added={}, as_text=())
-        with open_table(file, _keeping_roles(data.columns, options), report, publishes=publishes) as table:
+        with open_table(
+            file, _keeping_roles(data.columns, options), report, publishes=publishes, pseudonyms=pseudonyms
+        ) as table:
             table.lineage = data.lineage
             yield table
 
@@ -85,6 +94,7 @@ def create(
     license_name: str,
     report: Report,
     like: Sequence[Column] = (),
+    pseudonyms: Pseudonyms | None = None,
 ) -> Cid:
     """Import a file, a folder or an archive as a pinned dataset, and return its CID. The rows are streamed.
 
@@ -95,11 +105,12 @@ def create(
         license_name: The license of the data. With "none", a copy of a dataset keeps its license.
         report: Receives progress and a description of what was read or left out.
         like: The columns to read, if the rows will join other data. By default, they are inferred.
+        pseudonyms: Replaces the names of the speakers of recordings.
 
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
     """
-    with scan(ipfs, source, options, report, publishes=True) as table:
+    with scan(ipfs, source, options, report, publishes=True, pseudonyms=pseudonyms) as table:
         keeps_terms = bool(table.lineage.terms) and license_name in (NO_LICENSE, table.lineage.license_name)
         if table.lineage.origins and not keeps_terms:
             given = abbreviate([table.lineage.license_name])

@@ -23,10 +23,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from hydra_node.datasets import sharded, unicode
+from hydra_node.datasets import sharded
 from hydra_node.datasets.audio import speaker_columns
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.pseudonyms import Pseudonyms, fold
 from hydra_node.datasets.readers.values import name_of
 from hydra_node.datasets.row_keys import row_key
 from hydra_node.system.terminal import pluralize
@@ -73,18 +74,19 @@ class Split:
     speaker_names: Sequence[str] = ()
 
 
-def split_dataset(data: sharded.DatasetReader, share: float | None) -> Split:
+def split_dataset(data: sharded.DatasetReader, share: float | None, pseudonyms: Pseudonyms | None = None) -> Split:
     """Divide a dataset into training and validation rows by a hash of each row's content. All rows are read once.
 
     Args:
         data: The rows to split. Recordings are split by speaker and by sentence where that is possible.
         share: The fraction of the rows to hold out, or None for a tenth. The actual fraction varies by chance.
+        pseudonyms: Knows the names behind the speakers' pseudonyms. The names decide, so that no secret does.
 
     Raises:
         InvalidDataError: A `share` is given, but all rows have the same input.
     """
     if data.has_recordings:
-        clips, sentences, names = _read_speech(data)
+        clips, sentences, names = _read_speech(data, pseudonyms)
         return replace(_split_speech(clips, sentences, _speaker_keys(names), share), speaker_names=names)
     inputs = [column for column in data.columns if column.role in ("input", "prompt")]
     # A pretrained model reads only the texts or photos, so rows that differ in nothing else are copies to it.
@@ -93,7 +95,7 @@ def split_dataset(data: sharded.DatasetReader, share: float | None) -> Split:
     return split_by_keys(np.fromiter((_input_key(columns, row) for row in data), np.uint64), share)
 
 
-def split_for_publishing(data: sharded.DatasetReader) -> Split:
+def split_for_publishing(data: sharded.DatasetReader, pseudonyms: Pseudonyms | None = None) -> Split:
     """Divide recordings into a training and a test split that share no speaker and no sentence. All rows are read once.
 
     The result is that of `split_dataset` wherever that meets the condition. Unlike a job, this function also holds out
@@ -103,7 +105,7 @@ def split_for_publishing(data: sharded.DatasetReader) -> Split:
         A split whose `validation` rows are the test split. Some rows may be in neither part. If no such split exists,
         as with one speaker, all rows are for training.
     """
-    clips, sentences, names = _read_speech(data)
+    clips, sentences, names = _read_speech(data, pseudonyms)
     speakers = _speaker_keys(names)
     can_differ = len(np.unique(speakers)) > 1 and len(np.unique(sentences)) > 1
     split = _split_voices(clips, sentences, speakers, DEFAULT_SHARE) if can_differ else None
@@ -257,7 +259,7 @@ def _find_test_voices(sentences: Keys, speakers: Keys, is_reserved: NDArray[np.b
     return is_test_voice if is_planned else np.zeros_like(is_test_voice)
 
 
-def _read_speech(data: sharded.DatasetReader) -> tuple[Keys, Keys, list[str]]:
+def _read_speech(data: sharded.DatasetReader, pseudonyms: Pseudonyms | None) -> tuple[Keys, Keys, list[str]]:
     """Return the keys of each row's recording and sentence, and its speaker's name. Unknown speakers count as one."""
     recordings = with_role(data.columns, "input")
     transcripts = with_role(data.columns, "completion")
@@ -268,17 +270,17 @@ def _read_speech(data: sharded.DatasetReader) -> tuple[Keys, Keys, list[str]]:
         speaker = name_of(named[0], row[named[0].name]) if named else ""
         texts = [str(row[column.name] or "") for column in transcripts]
         keys.append((_input_key(recordings, row), _sentence_key(texts)))
-        names.append(speaker or contributor)
+        names.append((pseudonyms.reveal(speaker) if pseudonyms else speaker) or contributor)
     clips, sentences = np.array(keys, np.uint64).T
     return clips, sentences, names
 
 
 def _sentence_key(texts: Sequence[str]) -> int:
-    return _hash(*(_fold(_without_punctuation(text)) for text in texts))
+    return _hash(*(fold(_without_punctuation(text)) for text in texts))
 
 
 def _speaker_keys(names: Sequence[str]) -> Keys:
-    return np.array([_hash(_fold(name)) for name in names], np.uint64)
+    return np.array([_hash(fold(name)) for name in names], np.uint64)
 
 
 def _input_key(columns: Sequence[Column], row: Row) -> int:
@@ -286,7 +288,7 @@ def _input_key(columns: Sequence[Column], row: Row) -> int:
     if len(columns) == 1 and columns[0].kind not in ("number", "category"):
         return _hash(cells[0][1])  # the only text or photo, whatever its column is called
     # Gaps do not count, since a column that only later rows fill is at first not read at all.
-    return _hash(*(part for name, cell in cells if cell for part in (_fold(name), cell)))
+    return _hash(*(part for name, cell in cells if cell for part in (fold(name), cell)))
 
 
 def _identify(column: Column, value: Any) -> bytes:
@@ -295,11 +297,11 @@ def _identify(column: Column, value: Any) -> bytes:
         return b""
     match column.kind:
         case "text":
-            return _fold(value)
+            return fold(value)
         case "number" | "category":
-            return _fold(name_of(column, value))  # one later cell, such as "5+", turns numbers into categories
+            return fold(name_of(column, value))  # one later cell, such as "5+", turns numbers into categories
         case "messages":
-            return _fold(_opening(value))
+            return fold(_opening(value))
         case "image":
             return bytes(value)  # the size to which `row_key` would shrink a photo depends on the other photos
     return row_key([column], {column.name: value})
@@ -315,11 +317,6 @@ def _opening(messages: Sequence[Any]) -> str:
 
 def _without_punctuation(text: str) -> str:
     return "".join(each for each in text if not unicodedata.category(each).startswith("P"))
-
-
-def _fold(text: str) -> bytes:
-    """Encode a text without the differences of case, spacing and Unicode form, which many tokenizers ignore."""
-    return " ".join(unicode.normalize("NFKC", text, portable=False).casefold().split()).encode(errors="replace")
 
 
 def _hash(*parts: bytes) -> int:

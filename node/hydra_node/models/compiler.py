@@ -25,6 +25,7 @@ from hydra_node.compute.exact.weights import Frozen
 from hydra_node.compute.inputs import open_samples
 from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets import sharded
+from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -131,7 +132,14 @@ def _placeholder_batch(feeds: Sequence[Feed], rows: int, length: int) -> dict[st
 
 
 def draft_model(
-    ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOptions, note: Note, *, is_default: bool = False
+    ipfs: IpfsClient,
+    model: str,
+    dataset: Cid,
+    options: TrainingOptions,
+    note: Note,
+    *,
+    is_default: bool = False,
+    pseudonyms: Pseudonyms | None = None,
 ) -> Draft:
     """Build or load a model, infer its task and hyperparameters, and store the preprocessed training data.
 
@@ -142,6 +150,7 @@ def draft_model(
         options: The sponsor's choices.
         note: Receives messages for the sponsor about progress, decisions and changes to the data.
         is_default: Whether Hydra has chosen the model, so that the job may export the baseline in its place.
+        pseudonyms: Knows the names of the dataset's speakers, which decide whom to hold out.
 
     Returns:
         The input of `compile_draft`.
@@ -158,7 +167,7 @@ def draft_model(
         return builtin.draft(ipfs, SmallModel(model), data, options, note)
     from hydra_node.models.huggingface import finetuning  # importing transformers takes seconds
 
-    return finetuning.draft(ipfs, model, data, options, note, is_default=is_default)
+    return finetuning.draft(ipfs, model, data, options, note, is_default=is_default, pseudonyms=pseudonyms)
 
 
 def compile_draft(

@@ -23,6 +23,7 @@ from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.exporting import card, tables
 from hydra_node.datasets.exporting.provenance import provenance_columns
+from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers.values import defuse_formula, name_of
 from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
 from hydra_node.datasets.splitting import split_for_publishing
@@ -31,12 +32,13 @@ from hydra_node.events import with_progress
 _FILES_PER_FOLDER = 1000  # the Hub refuses a folder of more than 10,000
 
 
-def export_folder(data: DatasetReader, folder: Path) -> None:
+def export_folder(data: DatasetReader, folder: Path, pseudonyms: Pseudonyms | None = None) -> None:
     """Write a dataset into a new `folder` that can be published: a Parquet file per split, any recordings, and a card.
 
-    Only a few rows are in memory at a time.
+    Only a few rows are in memory at a time. With the home's `pseudonyms`, the test split is the one that a job on this
+    machine holds out.
     """
-    splits = _choose_splits(data)
+    splits = _choose_splits(data, pseudonyms)
     provenance = provenance_columns(data)
     folder.mkdir()
     for name, rows in splits.items():
@@ -57,11 +59,11 @@ def export_csv(data: DatasetReader, path: Path) -> None:
             writer.writerow(_format_cell(column, row[column.name], is_prompt=False) for column in data.columns)
 
 
-def _choose_splits(data: DatasetReader) -> dict[str, Sequence[int]]:
+def _choose_splits(data: DatasetReader, pseudonyms: Pseudonyms | None) -> dict[str, Sequence[int]]:
     """Return the indices of the rows in each split that has any. Every row is in exactly one split."""
     if not data.has_recordings:
         return {"train": range(len(data))}
-    split = split_for_publishing(data)
+    split = split_for_publishing(data, pseudonyms)
     others = np.setdiff1d(np.arange(len(data)), np.concatenate([split.training, split.validation]))
     parts = {"train": split.training, "test": np.sort(split.validation), "other": others}
     return {name: rows.tolist() for name, rows in parts.items() if len(rows)}

@@ -11,21 +11,21 @@ import pyarrow as pa
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.campaign_manifest import RowCheck
+from hydra_node.datasets.pseudonyms import PSEUDONYM_BYTES, SPONSOR, is_pseudonym
 from hydra_node.datasets.readers.values import name_of
 from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
-
-SPONSOR = "sponsor"
-"""What an export shows in place of a contributor's pseudonym for the sponsor's own example rows."""
-_PSEUDONYM_BYTES = 6  # among 15,000 contributors, the chance that two share a pseudonym is below one in a million
 
 
 def pseudonym(network: str, name: str) -> str:
     """Return the pseudonym for a contributor's address or a speaker's `name` on the deployment `network`.
 
     The pseudonym is the same in every export, so that people who combine two exports can keep the speakers apart.
-    Only somebody who knows the network's name, as its members do, can test a guess. An empty name gives SPONSOR.
+    Only somebody who knows the network's name, as its members do, can test a guess. An empty name gives SPONSOR, and a
+    name that is a pseudonym already stays as it is.
     """
-    digest = hashlib.blake2b(f"{network}\n{name.casefold()}".encode(), digest_size=_PSEUDONYM_BYTES)
+    if is_pseudonym(name):
+        return name
+    digest = hashlib.blake2b(f"{network}\n{name.casefold()}".encode(), digest_size=PSEUDONYM_BYTES)
     return f"person-{digest.hexdigest()}" if name else SPONSOR
 
 

@@ -19,6 +19,7 @@ from hydra_node.datasets import audio, dates
 from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, no_effect_error, spell_option
 from hydra_node.datasets.lineage import Lineage
+from hydra_node.datasets.pseudonyms import Pseudonyms, names_speakers
 from hydra_node.datasets.readers import (
     ReadOptions,
     Report,
@@ -50,7 +51,12 @@ _MAX_UNUSABLE_SHARE = 0.1
 
 @contextmanager
 def open_table(
-    source: str | Path, options: ReadOptions, report: Report, *, publishes: bool = False
+    source: str | Path,
+    options: ReadOptions,
+    report: Report,
+    *,
+    publishes: bool = False,
+    pseudonyms: Pseudonyms | None = None,
 ) -> Iterator["Table"]:
     """Open a file, folder or archive, scan all its rows once, and yield a `Table` from which to read them typed.
 
@@ -60,6 +66,7 @@ def open_table(
         report: Receives progress and a description of what was read or left out.
         publishes: Whether the rows will leave this machine. Then `options.personal_data` applies, and photos lose their
             GPS position.
+        pseudonyms: Replaces the name of each recording's speaker. Without it, the names are read as they are.
 
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
@@ -73,7 +80,7 @@ def open_table(
                 raise unused
             if unused:  # it may be meant for another of the command's files
                 report(f"{source}: {unused.what}")
-            table = Table(opened, options, publishes=publishes)
+            table = Table(opened, options, publishes=publishes, pseudonyms=pseudonyms)
             try:
                 table.scan()
                 yield table
@@ -94,7 +101,9 @@ class Table:
         lineage: Who gave the rows, if the source is a stored dataset.
     """
 
-    def __init__(self, source: Source, options: ReadOptions, *, publishes: bool) -> None:
+    def __init__(
+        self, source: Source, options: ReadOptions, *, publishes: bool, pseudonyms: Pseudonyms | None = None
+    ) -> None:
         self.name = source.name
         self.options = options
         self.report = source.context.report
@@ -105,6 +114,7 @@ class Table:
         self._skipped: Counter[tuple[str, str]] = Counter()  # the rows of each column and value in `skip_rows`
         self.count = 0
         self._publishes = publishes
+        self._pseudonyms = pseudonyms
         self._screening: PersonalDataScan | None = None  # None if there is nothing left to decide
         self._left_out: set[int] = set()  # the numbers of rows among `_plain_records`
         self._located_photos = 0
@@ -513,7 +523,14 @@ class Table:
             if reasons := [(name, value) for name, value in skipped if _is_spelling(record.get(name), value)]:
                 self._skipped.update(reasons)
             else:
-                yield where, record
+                yield where, self._without_names(record)
+
+    def _without_names(self, record: dict[str, Any]) -> dict[str, Any]:
+        """Return a record with a pseudonym for its speaker. Without a recording, such a column may be a class."""
+        if self._pseudonyms is None or not any(isinstance(cell, values.Recording) for cell in record.values()):
+            return record
+        names = {column: values.to_name(record[column]) for column in filter(names_speakers, record)}
+        return record | {column: self._pseudonyms.conceal(name) for column, name in names.items() if name}
 
     def _require_skipped_rows(self) -> None:
         """A mistyped value would count as a decision about its flag, and the flagged rows would be trained on."""

@@ -23,6 +23,7 @@ from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
+from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.datasets.splitting import describe_split, split_dataset
 from hydra_node.errors import HydraError, UnsupportedModelError
@@ -67,6 +68,7 @@ def draft(
     note: Note,
     *,
     is_default: bool = False,
+    pseudonyms: Pseudonyms | None = None,
 ) -> Draft:
     """Prepare a job on a transformers model: load the model for its task, and preprocess and store the rows it needs.
 
@@ -80,6 +82,7 @@ def draft(
         note: Receives messages for the sponsor about progress, decisions and changes to the data.
         is_default: Whether Hydra has chosen the model. A classifier that cannot read the texts' script is then no
             error, because the job can export character n-grams instead.
+        pseudonyms: Knows the names of the dataset's speakers, which decide whom to hold out.
 
     Raises:
         InvalidRequestError: The data does not suit the task, or a row is invalid.
@@ -102,7 +105,7 @@ def draft(
     defaults = pretraining_defaults(width) if from_scratch else finetuning_defaults(task, options, width)
 
     # Turn as many rows as the job will read into samples.
-    split = split_dataset(data, options.validation_split)
+    split = split_dataset(data, options.validation_split, pseudonyms)
     scored = split.validation[: scored_rows(options, defaults)]
     for line in describe_split(split, len(scored)):
         note(line)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from hydra_node.datasets import audio, cells, images, items
 from hydra_node.datasets.columns import Column, Kind, Row, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, TooLongError, no_effect_error
+from hydra_node.datasets.pseudonyms import is_pseudonym, names_speakers
 from hydra_node.datasets.readers import ReadOptions, column_roles
 from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, NULLS, to_name
@@ -74,7 +75,7 @@ def infer_columns(
     if table.lineage.origins:
         # Everybody reads the policy, and these values are what an earlier campaign's people typed about themselves.
         columns = [replace(column, names=()) if column.role == "unused" else column for column in columns]
-    columns = [_with_wanted_groups(column, wants) for column in columns]
+    columns = [_with_wanted_groups(_without_pseudonyms(column), wants) for column in columns]
     RowView(tuple(columns)).check()
     return tuple(columns)
 
@@ -206,6 +207,13 @@ def _with_classes(table: Table, label: Column, declared: Sequence[str]) -> Colum
     return replace(label, names=(*label.names, *new))
 
 
+def _without_pseudonyms(column: Column) -> Column:
+    """Remove the pseudonyms of the reference's speakers from a column's names, which phones offer as choices."""
+    if column.role != "unused" or not names_speakers(column.name):
+        return column
+    return replace(column, names=tuple(name for name in column.names if not is_pseudonym(name)))
+
+
 def _with_wanted_groups(column: Column, wants: Sequence[str]) -> Column:
     """Append the wanted names that a group column lacks, so that contributors are offered their exact spelling."""
     if column.role != "unused" or column.kind != "category":
@@ -233,7 +241,7 @@ def _note_categories(table: Table, name: str, column: Column) -> set[str]:
     respelled = [f"{written} as {known}" for written, known in spellings.items() if written != known]
     if respelled:
         table.report(f"column {name!r}: read {abbreviate(respelled)}")
-    new = [written for written, known in spellings.items() if written == known]
+    new = [written for written, known in spellings.items() if written == known and not is_pseudonym(written)]
     if new:
         table.report(f"column {name!r}: kept categories that the reference set lacks: {abbreviate(new)}")
     return gaps

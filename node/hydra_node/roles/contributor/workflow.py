@@ -15,6 +15,8 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.items import Item
+from hydra_node.datasets.lineage import GROUP_ONLY
+from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.errors import HydraError
@@ -71,7 +73,7 @@ def submit(
                 await asyncio.to_thread(node.hand_over, report, campaign, number)
             return number
 
-    with open_table(data, columns, session.note, publishes=True) as table:
+    with open_table(data, columns, session.note, publishes=True, pseudonyms=Pseudonyms(session.config.home)) as table:
         client = session.signer
         policy, prepared, is_committed = session.run(prepare)
     if is_committed:
@@ -164,8 +166,9 @@ def _consent_question(client: ChainClient, campaign: int, policy: CampaignPolicy
         f", bond {client.currency.format(bond, 'up')}, fee {client.currency.format(fee, 'up')} "
         f"(up to {most} if others commit first)"
     )
+    terms = "for this group only, not to be published," if policy.license == GROUP_ONLY else f"under {policy.license}"
     return (
-        f"Submit {pluralize(items, 'item')} under {policy.license} to '{policy.title}'{price}? "
+        f"Submit {pluralize(items, 'item')} {terms} to '{policy.title}'{price}? "
         f"{describe_readers(client)} You agree: {policy.consent}"
     )
 

@@ -6,6 +6,7 @@ A dataset is named by its CID, the hash of its content.
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -13,6 +14,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.datasets import exporting, importing
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.datasets.sharded import open_dataset
@@ -28,7 +30,7 @@ from hydra_node.system.terminal import pluralize
 
 T = TypeVar("T")
 PULL_TIMEOUT = 3600.0
-_WRITERS = {"": exporting.export_folder, ".parquet": exporting.export_parquet, ".csv": exporting.export_csv}
+_FILE_WRITERS = {".parquet": exporting.export_parquet, ".csv": exporting.export_csv}
 
 
 def reachable_chain(session: Session) -> ChainClient | None:
@@ -66,23 +68,26 @@ def current_dataset(session: Session, cid: Cid) -> CurrentDataset:
 def open_source(session: Session, source: str, columns: ReadOptions) -> Iterator[Table]:
     """Open a file, a folder or a dataset's CID as a table of rows that are going to be published.
 
-    Because the rows will be public, they are checked for personal data. A CID is fetched from peers.
+    Because the rows will be public, they are checked for personal data, and speakers get pseudonyms. A CID is fetched
+    from peers.
     """
+    pseudonyms = Pseudonyms(session.config.home)
     with ExitStack() as stack:
         if importing.dataset_cid(source):
-            yield run_with_peers(
-                session,
-                lambda ipfs: stack.enter_context(importing.scan(ipfs, source, columns, session.note, publishes=True)),
-            )
+            scan = partial(importing.scan, publishes=True, pseudonyms=pseudonyms)
+            yield run_with_peers(session, lambda ipfs: stack.enter_context(scan(ipfs, source, columns, session.note)))
         else:
-            yield stack.enter_context(open_table(source, columns, session.note, publishes=True))
+            yield stack.enter_context(open_table(source, columns, session.note, publishes=True, pseudonyms=pseudonyms))
 
 
 def create(session: Session, source: str, columns: ReadOptions, license_name: str) -> str:
     """Import a file or folder as a dataset into the node's block store, and return the dataset's CID."""
 
     def store(ipfs: IpfsClient) -> str:
-        cid = importing.create(ipfs, source, columns, license_name=license_name, report=session.note)
+        pseudonyms = Pseudonyms(session.config.home)
+        cid = importing.create(
+            ipfs, source, columns, license_name=license_name, report=session.note, pseudonyms=pseudonyms
+        )
         data = open_dataset(ipfs, cid)
         text = f"dataset {cid}: {pluralize(len(data), 'item')}, {data.nbytes:,} bytes"
         session.report(Notice(text, Topic.DATASET_CREATED, details={"cid": str(cid), "items": len(data)}))
@@ -96,7 +101,8 @@ def export(session: Session, dataset: str, path: Path) -> int:
 
     Withdrawn rows are left out. `path` must be new, and names a folder, a .parquet file or a .csv file.
     """
-    write_files = _WRITERS.get(path.suffix.lower())
+    write_folder = partial(exporting.export_folder, pseudonyms=Pseudonyms(session.config.home))
+    write_files = _FILE_WRITERS.get(path.suffix.lower()) if path.suffix else write_folder
     if write_files is None:
         raise InvalidDataError(f"cannot write {path}", expected="a folder, or a name that ends in .parquet or .csv")
     cid = Cid.parse(dataset)

@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -14,6 +14,7 @@ from hydra_node.compute.engine.program import Program
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.datasets import sharded
+from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.splitting import split_dataset
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.metrics import Metric
@@ -46,6 +47,7 @@ class ExportCandidates:
         scratch: An empty folder in which the models are built.
         home: Hydra's home, in which a paid job's comparison with its baseline is cached. None for a local run.
         wants_trained: Whether the sponsor has asked for this very checkpoint, whatever the baseline scores.
+        pseudonyms: Replaces the speakers' names in what is exported.
     """
 
     ipfs: IpfsClient
@@ -53,6 +55,7 @@ class ExportCandidates:
     scratch: Path
     home: Path | None = None
     wants_trained: bool = False
+    pseudonyms: Pseudonyms = field(default_factory=Pseudonyms)
 
     @cached_property
     def program(self) -> Program:
@@ -156,7 +159,7 @@ class ExportCandidates:
         held_out: set[int] = set()
         is_baseline = (folder / BASELINE_FILE).exists()  # which is fitted on the held-out rows too
         if data and trained.validation and not is_baseline:
-            training = split_dataset(data, trained.validation.share).training
+            training = split_dataset(data, trained.validation.share, self.pseudonyms).training
             held_out = set(range(len(data))).difference(training.tolist())
         return Contender(name, folder, trained.job_id, data, held_out)
 
@@ -224,7 +227,12 @@ class ExportCandidates:
 
 @contextmanager
 def open_candidates(
-    ipfs: IpfsClient, trained: TrainedModel, home: Path | None = None, *, wants_trained: bool = False
+    ipfs: IpfsClient,
+    trained: TrainedModel,
+    home: Path | None = None,
+    *,
+    wants_trained: bool = False,
+    pseudonyms: Pseudonyms | None = None,
 ) -> Iterator[ExportCandidates]:
     """Yield an `ExportCandidates`, which chooses between exporting the checkpoint `trained` and its job's baseline.
 
@@ -232,4 +240,4 @@ def open_candidates(
     deleted on exit. `ExportCandidates` describes the arguments.
     """
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as scratch:
-        yield ExportCandidates(ipfs, trained, scratch, home, wants_trained)
+        yield ExportCandidates(ipfs, trained, scratch, home, wants_trained, pseudonyms or Pseudonyms(home))

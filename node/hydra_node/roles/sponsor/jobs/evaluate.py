@@ -11,9 +11,10 @@ import msgspec
 
 from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.chain.enums import Kind
+from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
-from hydra_node.evaluation import outcome_text
+from hydra_node.evaluation import outcome_text, speakers
 from hydra_node.evaluation.holdout import Holdout
 from hydra_node.evaluation.results import Outcome
 from hydra_node.events import Busy, Evaluated, Listener, Note
@@ -116,7 +117,9 @@ async def _evaluate(
                 contenders.append(Contender(str(model), model))
             else:
                 contenders += model.contenders(with_alternative=with_alternative)
-        return evaluate_on_test_set(ipfs, contenders, holdout, note)
+        reveal = Pseudonyms(session.config.home).reveal
+        outcomes = evaluate_on_test_set(ipfs, contenders, holdout, note)
+        return [speakers.rename_in_outcome(each, reveal) for each in outcomes]
 
     all_outcomes = await asyncio.to_thread(run)
     for index, outcome in enumerate(all_outcomes):

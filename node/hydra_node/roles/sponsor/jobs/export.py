@@ -14,8 +14,9 @@ import msgspec
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.inputs import open_program
 from hydra_node.errors import HydraError, InvalidOptionError, UnsupportedModelError
-from hydra_node.evaluation import outcome_text
+from hydra_node.evaluation import outcome_text, speakers
 from hydra_node.evaluation.curve import Metrics
+from hydra_node.evaluation.metrics import Metric
 from hydra_node.evaluation.results import Assessment, Outcome
 from hydra_node.evaluation.validation_text import describe_examples, describe_results
 from hydra_node.events import Busy, Listener, ModelExported
@@ -81,7 +82,8 @@ def write_folder(candidates: ExportCandidates, folder: Path, outcome: Outcome | 
     (folder / CARD_FILE).write_bytes(card)
     data_terms.save(folder, trained.spec.provenance.data_terms)
     if trained.metrics:
-        figures = {**_metrics(trained, candidates.assessment), "assessment": _to_json(candidates.assessment)}
+        assessment = _public_assessment(candidates)
+        figures = {**_metrics(trained, assessment), "assessment": _to_json(assessment)}
         (folder / "metrics.json").write_text(json.dumps(figures, indent=2), encoding="utf-8", newline="\n")
 
 
@@ -102,9 +104,18 @@ def _to_json(assessment: Assessment | None) -> dict[str, Any] | None:
     return dict(msgspec.to_builtins(msgspec.structs.replace(assessment, examples=[]))) if assessment else None
 
 
+def _public_assessment(candidates: ExportCandidates) -> Assessment | None:
+    """Return a job's assessment with pseudonyms for its speakers, since an export may be published."""
+    assessment = candidates.assessment
+    return assessment and speakers.rename_in_assessment(assessment, candidates.pseudonyms.conceal)
+
+
 def _card(candidates: ExportCandidates, outcome: Outcome | None) -> bytes:
+    if outcome and outcome.metric is Metric.CHARACTER_ERROR:
+        outcome = speakers.rename_in_outcome(outcome, candidates.pseudonyms.conceal)
     test_results = outcome_text.format_for_card(outcome)
-    return render_card(candidates.trained, candidates.recipe, candidates.assessment, test_results=test_results).encode()
+    assessment = _public_assessment(candidates)
+    return render_card(candidates.trained, candidates.recipe, assessment, test_results=test_results).encode()
 
 
 def describe_export(trained: TrainedModel, assessment: Assessment | None, path: Path, *further: str) -> ModelExported:

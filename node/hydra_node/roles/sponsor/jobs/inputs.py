@@ -17,6 +17,7 @@ from typing import NamedTuple
 from hydra_node.chain.bindings.events import JobOpened, Revoked
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets import importing
+from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.evaluation.holdout import Holdout
@@ -53,12 +54,14 @@ class JobInputs(NamedTuple):
         trainers: The distinct addresses of the named trainers, sorted.
         datasets: What is known about those of the `sources` that are datasets, by name.
         holdout: The test set, if the request has one.
+        pseudonyms: Replaces the names of the speakers in the files.
     """
 
     sources: dict[str, str]
     trainers: list[str]
     datasets: Mapping[str, CurrentDataset] = MappingProxyType({})
     holdout: Holdout | None = None
+    pseudonyms: Pseudonyms | None = None
 
     def all_sources(self) -> list[str]:
         """Return the path or CID of everything that planning reads: the data, and any test set."""
@@ -97,7 +100,7 @@ def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
     if request.test is not None:
         holdout = Holdout(data_sources.resolve(session, request.test), tuple(request.group_by), request.test_columns)
         require_outside_data(holdout.source, sources.values())
-    return JobInputs(sources, trainers, datasets, holdout)
+    return JobInputs(sources, trainers, datasets, holdout, Pseudonyms(session.config.home))
 
 
 def confirm_data(session: Session, inputs: JobInputs) -> None:

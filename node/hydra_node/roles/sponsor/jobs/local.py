@@ -20,6 +20,7 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import InvalidStateError, TrainState, checkpoint_buffers
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec, parse
+from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
 from hydra_node.evaluation.curve import checkpoint_spacing
@@ -90,7 +91,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
                 plan_report.report_local_plan(request, planned._replace(spec=spec), report, threads)
                 train = partial(_train, ipfs, planned._replace(spec=spec), folder, threads, report)
                 trained = await run_stoppable(partial(train, stops_early=request.early_stopping))
-                exported = await _export(ipfs, trained, out, report)
+                exported = await _export(ipfs, trained, out, inputs.pseudonyms, report)
             filesystem.discard(folder)
         return exported
 
@@ -193,10 +194,12 @@ def _flush(out: Path) -> None:
             os.fsync(file.fileno())
 
 
-async def _export(ipfs: IpfsClient, trained: TrainedModel, out: Path, report: Listener) -> ModelExported:
+async def _export(
+    ipfs: IpfsClient, trained: TrainedModel, out: Path, pseudonyms: Pseudonyms | None, report: Listener
+) -> ModelExported:
     """Compare a checkpoint with the baseline, and save the better one. If that fails, a repeated run resumes here."""
     report(Busy("waiting for the model's results"))
-    with open_candidates(ipfs, trained, wants_trained=export.is_weights_file(out)) as candidates:
+    with open_candidates(ipfs, trained, wants_trained=export.is_weights_file(out), pseudonyms=pseudonyms) as candidates:
         assessment = await asyncio.to_thread(lambda: candidates.assessment)
         report(Busy("waiting for the export"))
         await export.write_model(candidates, out, outcome=None)

@@ -23,7 +23,9 @@ from hydra_node.compute.inputs import input_bytes, open_samples
 from hydra_node.compute.spec import MAX_SEATS, EngineSpec, TrainingSpec
 from hydra_node.datasets import audio, combining, importing, sharded
 from hydra_node.datasets.columns import Column, with_role
+from hydra_node.datasets.pseudonyms import Pseudonyms, is_pseudonym
 from hydra_node.datasets.readers import ReadOptions, Report
+from hydra_node.datasets.readers.values import name_of
 from hydra_node.errors import InvalidOptionError, UnsupportedModelError
 from hydra_node.evaluation.results import Validation
 from hydra_node.events import Busy, Listener, Notice, Planning
@@ -236,14 +238,24 @@ def _draft(
     reading = options.for_reading(replace(request.columns, keep_unused=False, keep_speakers=True))
     if not publishes and reading.personal_data == "stop":
         reading = replace(reading, personal_data="keep")
-    dataset = gather(ipfs, inputs.sources, reading, license_name=request.license_name, report=note, model=request.model)
+    names = inputs.pseudonyms or Pseudonyms()
+    dataset = gather(
+        ipfs,
+        inputs.sources,
+        reading,
+        license_name=request.license_name,
+        report=note,
+        model=request.model,
+        pseudonyms=names,
+    )
     model_name = choose_model(ipfs, dataset, str(request.model), note)
     if inputs.holdout:
         check_holdout(ipfs, inputs.holdout, dataset, inputs.sources.values(), report)
     report(Busy("preparing the model and its samples"))
     from hydra_node.models import compiler  # imports torch
 
-    draft = compiler.draft_model(ipfs, model_name, dataset, options, note, is_default=request.model == AUTO_MODEL)
+    is_default = request.model == AUTO_MODEL
+    draft = compiler.draft_model(ipfs, model_name, dataset, options, note, is_default=is_default, pseudonyms=names)
     if publishes:
         warn_of_recordings(ipfs, dataset, report, is_hosted=is_hosted)
     return draft
@@ -283,6 +295,7 @@ def gather(
     license_name: str,
     report: Report,
     model: str | Path | None = None,
+    pseudonyms: Pseudonyms | None = None,
 ) -> Cid:
     """Combine all of a job's data sources into one dataset in `ipfs`, and return its CID. Blocking.
 
@@ -296,6 +309,7 @@ def gather(
         report: Receives what was read, matched and left out.
         model: The job's model. If it is an exported folder that cannot be trained further, it is refused before any
             data is read.
+        pseudonyms: Replaces the names of the speakers of recordings.
 
     Raises:
         InvalidDataError: A source cannot be read, or the sources do not fit together.
@@ -308,7 +322,9 @@ def gather(
     for name in [each for each in sources if each not in parts]:
         like = next((first.used_columns() for first in parts.values()), ())
         _check_drop(options, like)
-        cid = importing.create(ipfs, sources[name], options, license_name=license_name, report=report, like=like)
+        cid = importing.create(
+            ipfs, sources[name], options, license_name=license_name, report=report, like=like, pseudonyms=pseudonyms
+        )
         parts[name] = sharded.open_dataset(ipfs, cid)
     if len(parts) == 1:
         [only] = parts.values()
@@ -316,7 +332,7 @@ def gather(
     unread = (column.name for part in parts.values() for column in with_role(part.columns, "unused"))
     has_recordings = any(column.kind == "audio" for part in parts.values() for column in part.columns)
     keep = audio.speaker_columns(unread if has_recordings else ())
-    return combining.combine(ipfs, parts, report, keep=keep)
+    return combining.combine(ipfs, parts, report, keep=keep, pseudonyms=pseudonyms)
 
 
 def choose_model(ipfs: IpfsClient, dataset: Cid, requested: str, report: Report) -> str:
@@ -342,13 +358,18 @@ def default_model(columns: Sequence[Column]) -> str:
 
 
 def warn_of_recordings(ipfs: IpfsClient, dataset: Cid, report: Listener, *, is_hosted: bool) -> None:
-    """If a dataset has recordings, warn the sponsor that a paid job discloses them, and the names of their speakers."""
-    columns = sharded.open_dataset(ipfs, dataset).declared_columns
+    """If a dataset has recordings, warn the sponsor that a paid job discloses them, and any names stored with them.
+
+    Those are names that people have typed on their phones, or that an earlier release has stored.
+    """
+    data = sharded.open_dataset(ipfs, dataset)
     seen = "known to its trainers" if is_hosted else "public"
-    if any(column.kind == "audio" for column in columns):
+    if any(column.kind == "audio" for column in data.declared_columns):
         report(Notice(f"warning: this job makes its recordings {seen}: {audio.VOICE_WARNING}"))
-        for name in audio.speaker_columns(column.name for column in columns):
-            report(Notice(f"warning: the speakers in column {name!r} become {seen} too; use numbers for their names"))
+        for column in (each for each in data.columns if audio.speaker_columns([each.name])):
+            if not all(map(is_pseudonym, filter(None, (name_of(column, row[column.name]) for row in data)))):
+                remedy = "for pseudonyms, train on a copy that `dataset create` makes"
+                report(Notice(f"warning: the names in column {column.name!r} become {seen} too; {remedy}"))
 
 
 def _reject_final_export(model: str | Path) -> None:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -104,8 +105,12 @@ def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> 
         return validation
     data = sharded.open_dataset(ipfs, Cid.parse(validation.dataset))
     names = [split.speaker_names[row] for row in rows] if split.speaker_names else []
-    if isinstance(data, sharded.CampaignDataset):  # the model's card gets published, like the dataset
-        names = [pseudonym(data.manifest.network, name) for name in names]
+    if isinstance(data, sharded.CampaignDataset):  # its people keep the pseudonyms of its exports
+        contributors = list(islice(data.contributors(), len(data))) if names else []
+        names = [
+            name if name and not contributors[row] else pseudonym(data.manifest.network, name)
+            for row, name in zip(rows, names, strict=False)
+        ]
     validation = msgspec.structs.replace(validation, speaker_names=tuple(names))
     if fitted := fit_baseline(data, draft, draft.recipe):
         validation = msgspec.structs.replace(

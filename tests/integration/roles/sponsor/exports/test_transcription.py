@@ -13,6 +13,7 @@ import transformers
 from hydra_node import Client, Config, JobRequest, TrainingOptions
 from hydra_node.datasets import audio
 from hydra_node.datasets.columns import with_role
+from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.errors import HydraError
 from hydra_node.evaluation import outcome_text
 from hydra_node.evaluation.predictions import predict
@@ -148,3 +149,28 @@ def test_a_model_that_keeps_writing_a_timestamp_still_finishes(tmp_path, frames)
 
     model.generate(torch.zeros(1, model.config.num_mel_bins, frames), max_length=12, monitor_progress=note_position)
     assert positions == list(range(0, frames, 3000))
+
+
+@pytest.mark.slow
+def test_the_report_names_the_speakers_and_the_export_does_not(workshop, base):
+    root = workshop.root
+    names = ["Amina Bello", "Okafor, Tunde", "Chidi Nwosu", "Funke Adeyemi", "Ngozi Eze", "Sani Musa"]
+    rows = [
+        spoken(workshop, text, 1 + place / 10) | {"speaker": name}
+        for place, name in enumerate(names)
+        for text in PITCHES
+    ]
+    (root / "a.json").write_text(json.dumps(rows))
+    options = TrainingOptions(steps=1, validation_split=0.4)
+
+    exported = Client(Config(home=root / "home")).train_locally(
+        JobRequest(model=str(base), data=root / "a.json", training=options), root / "out"
+    )
+
+    held_out = [name for name in names if f"speaker={name}, trained model" in exported.message]
+    assert len(held_out) > 1
+    assert not [
+        (file, name) for file in (root / "out").iterdir() for name in names if name.encode() in file.read_bytes()
+    ]
+    for file in ("README.md", "metrics.json"):
+        assert all(Pseudonyms(root / "home").conceal(name) in (root / "out" / file).read_text() for name in held_out)
