@@ -187,7 +187,8 @@ def assert_refused(group: Group, member: Client, cid: Cid, *, least_holders: int
 
 
 def validator_said(group: Group, *parts: str) -> bool:
-    lines = (group.host.folder.run_folder / "validator.log").read_text(encoding="utf-8").splitlines()
+    logs = group.host.folder.run_folder.glob("validator*.log")
+    lines = [line for log in logs for line in log.read_text(encoding="utf-8").splitlines()]
     return any(all(part in line for part in parts) for line in lines)
 
 

@@ -18,6 +18,8 @@ class ValidatorTopic(StrEnum):
     # A job
     ACCEPTED = auto()
     AUDITED = auto()  # details: steps
+    CANNOT_SCORE = auto()  # details: cause; only for damage on this machine, since a host then stops its clock
+    CAN_SCORE = auto()  # again, after CANNOT_SCORE
     CERTIFIED = auto()  # details: steps, in all
     CONVICTED = auto()
     DECLINED = auto()

@@ -57,7 +57,7 @@ MAX_INVITATION_NAME = 60
 START_SECONDS = 600.0
 _FILLED = ".filled"
 """An empty file among the collections, which says that no campaign's data is only in block stores and databases."""
-_PAUSE_WORDING = "the chain's clock stands still until the validator is back"
+_PAUSE_WORDING = "the chain's clock stands still until the validator can work again"
 _FULL_DISK_WORDING = "the disk is full, so nothing new is taken and the clock stands still; free some space"
 _AFTER_A_MOVE = (
     "Members in its local network find it by themselves. Phones whose link has the old address need a new one, from "
@@ -268,6 +268,7 @@ class HostedNetwork:
             found.problem,
             reach.check_proxy(self._folder),
             _FULL_DISK_WORDING if state.is_disk_full else _PAUSE_WORDING if state.is_paused else "",
+            *state.damage,
             *state.failures,
             state.organizer_failure,
         ]
@@ -563,7 +564,7 @@ class HostedNetwork:
                 raise HydraError(_FULL_DISK_WORDING)
             if state.failures:
                 raise HydraError(state.failures[0])
-            return state if state.reach and not state.waiting_for and not state.is_paused else None
+            return state if state.reach and not state.waiting_for and (state.damage or not state.is_paused) else None
 
         if record := supervisor.find(folder.record_file, str):
             if not record.details and (state := ready()):

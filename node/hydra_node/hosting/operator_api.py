@@ -27,8 +27,9 @@ class HostState(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         reach: Where members can connect from, once the host has looked.
         former_host: The machine's local address before its latest change since the host has started, or "".
-        is_paused: Whether the chain's clock stands still, because the validator is down or the disk is full.
+        is_paused: Whether the chain's clock stands still, because the validator cannot score or the disk is full.
         is_disk_full: Whether the host's disk has too little room to score and to vote.
+        damage: Why the validator, although it runs, cannot score some campaigns.
         waiting_for: The services that are not ready.
         failures: Why any of them has exited.
         organizer_failure: Why the organizer's page has exited, or "". The network works without that page.
@@ -40,6 +41,7 @@ class HostState(msgspec.Struct, frozen=True, kw_only=True):
     former_host: str
     is_paused: bool
     is_disk_full: bool
+    damage: tuple[str, ...] = ()
     waiting_for: tuple[HostService, ...]
     failures: tuple[str, ...]
     organizer_failure: str

@@ -224,7 +224,7 @@ class RunningHost:
             await asyncio.sleep(SURVEY_SECONDS)
 
     async def run_clock(self) -> None:
-        """Advance the hosted chain's clock until canceled, except while the validator is down or the disk is full.
+        """Advance the hosted chain's clock until canceled, while the validator can score and the disk has room.
 
         Restart a validator that hangs.
         """
@@ -238,7 +238,7 @@ class RunningHost:
             caller = self.endpoint.callers.get(validator_key)
             is_down = caller is None or now - caller.heard_at > VALIDATOR_SILENCE_SECONDS
             self._is_disk_full = shutil.disk_usage(self._folder.path).free < MIN_FREE_BYTES
-            if (is_down or self._is_disk_full) != self.producer.is_paused:
+            if (is_down or self._is_disk_full or validator.needs_time) != self.producer.is_paused:
                 self.producer.is_paused = not self.producer.is_paused
                 log.info("the clock %s", "stands still" if self.producer.is_paused else "runs")
             self.producer.tick(now - ticked_at)
@@ -397,6 +397,7 @@ class RunningHost:
             former_host=self._former_host if self._former_host != default_route_host() else "",
             is_paused=self.producer.is_paused,
             is_disk_full=self._is_disk_full,
+            damage=self._services[HostService.VALIDATOR].damage,
             waiting_for=tuple(service for service, each in self._services.items() if not each.is_ready),
             failures=tuple(each.failure for each in self._services.values() if each.failure),
             organizer_failure=self._organizer_page.failure,

@@ -8,8 +8,9 @@ import asyncio
 import contextlib
 import logging
 import shutil
+import time
 from abc import ABC, abstractmethod
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import psutil
@@ -41,6 +42,8 @@ The validator stakes half, which is enough for any job, and keeps the rest for t
 CHECK_SECONDS = 0.25
 FIRST_RETRY_SECONDS = 1.0
 MAX_RETRY_SECONDS = 60.0
+MAX_REPAIR_SECONDS = 86_400.0
+"""How long the clock waits for the validator to repair a campaign's files, which may be lost for good."""
 _READY_EVENT = {HostService.VALIDATOR: "staked", HostService.PAGE: "gateway"}
 
 
@@ -96,10 +99,14 @@ class SupervisedProcess(ABC):
     async def _watch(self, child: supervisor.Child) -> None:
         """Return when the process has exited, or hangs."""
         while child.process.poll() is None and not self.is_hung:
+            self._listen(child)
             if not self.is_ready and self._has_said_ready(child):
                 self.is_ready = True
                 self.failure = ""
             await asyncio.sleep(CHECK_SECONDS)
+
+    def _listen(self, child: supervisor.Child) -> None:  # noqa: B027  not every process has events
+        """Take note of the events that the process has printed since the last call."""
 
     @abstractmethod
     def _start(self) -> supervisor.Child: ...
@@ -142,6 +149,18 @@ class ServiceProcess(SupervisedProcess):
 
     folder: HostFolder
     service: HostService
+    _has_started: bool = field(default=False, init=False)
+    _unscorable: dict[int, tuple[str, float]] = field(default_factory=dict, init=False)  # why and since when
+
+    @property
+    def damage(self) -> tuple[str, ...]:
+        """Why the validator cannot score running campaigns. It reports only damage that no member can cause."""
+        return tuple(cause for cause, _ in self._unscorable.values())
+
+    @property
+    def needs_time(self) -> bool:
+        """Whether the chain's clock should stand still, so that the validator misses no vote while it repairs."""
+        return any(time.monotonic() - since < MAX_REPAIR_SECONDS for _, since in self._unscorable.values())
 
     @property
     def home(self) -> Path:
@@ -162,10 +181,21 @@ class ServiceProcess(SupervisedProcess):
     def _private_key(self) -> bytes:
         return self.folder.secret(f"wallet/{self.service}")
 
-    def _has_said_ready(self, child: supervisor.Child) -> bool:
-        return any(each.get("event") == _READY_EVENT[self.service] for each in child.new_events())
+    def _listen(self, child: supervisor.Child) -> None:
+        for event in child.new_events():
+            self._has_started |= event.get("event") == _READY_EVENT[self.service]
+            match event:
+                case {"event": "cannot_score", "job": int(campaign), "cause": str(cause)}:
+                    self._unscorable.setdefault(campaign, (cause, time.monotonic()))
+                case {"event": "can_score", "job": int(campaign)}:
+                    self._unscorable.pop(campaign, None)
+
+    def _has_said_ready(self, _child: supervisor.Child) -> bool:
+        return self._has_started
 
     def _start(self) -> supervisor.Child:
+        self._has_started = False
+        self._unscorable.clear()
         # The key follows from the host's, so it is written anew, and no damage to it can last.
         keystore = filesystem.private_directory(self.home) / "keystore"
         filesystem.remove(keystore)
@@ -179,8 +209,10 @@ class ServiceProcess(SupervisedProcess):
             "HYDRA_LISTEN": f"{reach.listen_host(self.folder.options())}:0",
         }
         log_file = self.folder.run_folder / f"{self.service}.log"
+        # The log may quote a member's text, which must not pass for an event that stops the clock.
+        events = log_file.with_suffix(".events.log") if self.service is HostService.VALIDATOR else None
         return supervisor.start(
-            f"the {self.service}", self._command(), log_file, environment=environment, outlives=False
+            f"the {self.service}", self._command(), log_file, environment=environment, output=events, outlives=False
         )
 
     def _command(self) -> list[str]:

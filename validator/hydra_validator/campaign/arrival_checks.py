@@ -9,17 +9,20 @@ be given all of them again, which is fast, because it finds their features in th
 
 import asyncio
 import json
+import logging
+import sqlite3
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 
 import msgspec
 
 from hydra_node.protocol.campaigns.arrival_checks import CheckedSubmission
 from hydra_node.session.recovery import Cause, transient_cause
-from hydra_node.system.database import open_database
+from hydra_node.system import filesystem
+from hydra_node.system.database import is_corruption, open_database
 from hydra_node.system.filesystem import private_directory
 from hydra_node.system.sandbox.process import SandboxFailedError
 from hydra_validator.campaign.sandboxed import SandboxedScoring, StoredSubmission
@@ -42,11 +45,13 @@ _SCHEMA = """
 CREATE TABLE IF NOT EXISTS checks (submission INTEGER PRIMARY KEY, cid TEXT NOT NULL, document BLOB NOT NULL);
 """
 
+_log = logging.getLogger(__name__)
+
 
 class CheckLog:
     """The provisional scores of one campaign's submissions, in a SQLite file that no sandbox can reach.
 
-    All methods block.
+    All methods block. A damaged file is deleted, and `ArrivalChecker` then checks all submissions again.
     """
 
     def __init__(self, services: Services, campaign: int) -> None:
@@ -55,7 +60,7 @@ class CheckLog:
     def add(self, check: CheckedSubmission, cid: str) -> None:
         """Store the provisional score of a submission whose file has this `cid`, replacing any earlier one."""
         private_directory(self.path.parent)
-        with closing(open_database(self.path, [_SCHEMA], is_cache=True)) as database:
+        with self._deleting_if_damaged(), self._open() as database:
             database.execute("REPLACE INTO checks VALUES (?, ?, ?)", (check.id, cid, msgspec.msgpack.encode(check)))
 
     def payloads(self) -> dict[int, str]:
@@ -63,10 +68,11 @@ class CheckLog:
 
         After a host restores a backup, an ID can belong to another file, which then needs a check of its own.
         """
-        if not self.path.exists():
-            return {}
-        with closing(open_database(self.path, [_SCHEMA], is_cache=True)) as database:
-            return dict(database.execute("SELECT submission, cid FROM checks"))
+        found: dict[int, str] = {}
+        if self.path.exists():
+            with self._deleting_if_damaged(), self._open() as database:
+                found = dict(database.execute("SELECT submission, cid FROM checks"))
+        return found
 
     def read(self, submissions: Sequence[int]) -> list[CheckedSubmission]:
         """Return the stored provisional scores of the submissions with these IDs, as many as fit in one response."""
@@ -74,13 +80,27 @@ class CheckLog:
             return []
         found, size = [], 0
         query = "SELECT document FROM checks WHERE submission IN (SELECT value FROM json_each(?))"
-        with closing(open_database(self.path, [_SCHEMA], is_cache=True)) as database:
+        with self._deleting_if_damaged(), self._open() as database:
             for (document,) in database.execute(query, (json.dumps(submissions),)):
                 found.append(msgspec.msgpack.decode(document, type=CheckedSubmission))
                 size += len(document)
                 if size > _REPLY_BYTES:
                     break
         return found
+
+    def _open(self) -> closing[sqlite3.Connection]:
+        return closing(open_database(self.path, [_SCHEMA], is_cache=True))
+
+    @contextmanager
+    def _deleting_if_damaged(self) -> Iterator[None]:
+        try:
+            yield
+        except (sqlite3.Error, ValueError) as error:  # the latter for a score that cannot be decoded
+            if isinstance(error, sqlite3.Error) and not is_corruption(error):
+                raise
+            _log.warning("%s is damaged, and is being made again: %s", self.path, error)
+            for suffix in ("-wal", "-shm", ""):
+                filesystem.remove(self.path.with_name(self.path.name + suffix))
 
 
 @dataclass
@@ -107,6 +127,7 @@ class ArrivalChecker:
 
     def is_behind(self) -> bool:
         """Return whether a submission has arrived that has no provisional score yet."""
+        self._notice_lost_log()
         return any(map(self._is_due, self.arrived()))
 
     async def catch_up(self) -> None:
@@ -140,12 +161,21 @@ class ArrivalChecker:
                         raise
                     seen.add(submission.id)
                     if is_due:
-                        await asyncio.to_thread(self.log.add, found, submission.cid)
-                        self.checked[submission.id] = submission.cid
+                        await self._save(found, submission)
                     else:
                         idle_seconds += IDLE_FACTOR * (time.monotonic() - started)
                 idle_until = time.monotonic() + idle_seconds
                 await self.watch.until(lambda: is_over() or unseen())
+
+    async def _save(self, found: CheckedSubmission, submission: StoredSubmission) -> None:
+        self._notice_lost_log()
+        await asyncio.to_thread(self.log.add, found, submission.cid)
+        self.checked[submission.id] = submission.cid
+        self._notice_lost_log()
+
+    def _notice_lost_log(self) -> None:
+        if self.checked and not self.log.path.exists():
+            self.checked.clear()
 
     def _is_due(self, submission: StoredSubmission) -> bool:
         return self.checked.get(submission.id) != submission.cid and self.failures[submission.id] < MAX_FAILURES

@@ -36,6 +36,7 @@ from hydra_node.system.terminal import pluralize
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.arrival_checks import ArrivalChecker, CheckLog
 from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, reveals_of
+from hydra_validator.campaign.repair import InputRepair
 from hydra_validator.campaign.sandboxed import SandboxedScoring
 from hydra_validator.committee import machine
 from hydra_validator.committee.downloads import read_chunks, read_file
@@ -103,6 +104,10 @@ class CampaignJudge(Judge):
         if self._loaded:
             self._loaded.close()
         await asyncio.to_thread(tags.discard, self._host.store, lambda name: name == fault_tag(self.job_id))
+
+    async def keep_inputs(self) -> None:
+        """Repair the policy, the reference set, the prompts and the models whenever they are damaged."""
+        await InputRepair(self.services, self.job_id).run()
 
     async def _check_submissions(self) -> None:
         """Check every submission that arrives. The last checks may come after the pay, which does not wait for them."""

@@ -183,12 +183,12 @@ class Payloads:
             raise first_error(failed) from failed
 
     async def recheck(self) -> None:
-        """Remove from `held` the submissions that have lost a block from the store, so that `fetch` requests them
+        """Remove from `held` the submissions that have a missing or corrupt block, so that `fetch` requests them
         again.
         """
         blocks = {reveal: self._blocks[reveal] for reveal in self.held}
-        has = self._host.store.has
-        lost = await asyncio.to_thread(lambda: {reveal for reveal in blocks if not all(map(has, blocks[reveal]))})
+        verify = self._host.store.verify
+        lost = await asyncio.to_thread(lambda: {reveal for reveal in blocks if not all(map(verify, blocks[reveal]))})
         self.held = {reveal: stored for reveal, stored in self.held.items() if reveal not in lost}
         self.attempted -= lost
 

@@ -26,6 +26,7 @@ from hydra_node.chain.contracts import actions, beacon, lifecycle
 from hydra_node.chain.contracts.base import Contract
 from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.enums import Review, Role
+from hydra_node.chain.tx.outbox import DamagedOutboxError
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.events import Event, Notice, TokensMoved
 from hydra_node.events import Topic as CommonTopic
@@ -110,6 +111,7 @@ class JobAgent:
                     # Follow the work. In a training job, a `CommitteeMember` certifies steps, replays some of them,
                     # and accuses those that are false.
                     self._repeat(self._follow),
+                    self._repeat(self._keep_inputs),
                     # Accept a place on the committee, and vote in the rounds that turn work into pay.
                     self._repeat(self._take_part),
                     # Contracts cannot act by themselves when a time has come.
@@ -167,6 +169,10 @@ class JobAgent:
     async def _follow(self) -> None:
         if self._judge.job.started_at and self._watch.is_member(self._job_id):
             await self._judge.follow()
+
+    async def _keep_inputs(self) -> None:
+        if self._judge.job.started_at and self._watch.is_member(self._job_id):
+            await self._judge.keep_inputs()
 
     async def _take_part(self) -> None:
         self._notify_outcomes()
@@ -359,7 +365,11 @@ class JobAgent:
 
     async def _stored_ballot(self, opened: events.VoteOpened) -> Ballot | None:
         record = await self._watch.call(self._secrets.get, self._key(opened))
-        return None if record is None else msgspec.json.decode(str(record["json"]), type=Ballot)
+        try:
+            return None if record is None else msgspec.json.decode(str(record["json"]), type=Ballot)
+        except (KeyError, msgspec.DecodeError):
+            _log.warning("job %d: the stored ballot is damaged, and is computed again", self._job_id)
+            return None
 
     async def _compute_ballot(self, opened: events.VoteOpened, phase: Callable[[Vote], tuple[int, int]]) -> Ballot:
         """Return the honest ballot, or an abstention if it cannot be computed between the two times of `phase`."""
@@ -527,6 +537,8 @@ class JobAgent:
         while True:
             try:
                 return await work()
+            except DamagedOutboxError:
+                raise  # no retry could ever vote, whereas the next start replaces the file
             except Exception as error:  # noqa: BLE001  reported and retried
                 on_error(error)
                 # The failed work may have been such a question, which must then be asked again at the same block.

@@ -201,6 +201,9 @@ class Judge(ABC):
                 machine.
         """
 
+    async def keep_inputs(self) -> None:  # noqa: B027  a judge need not override it
+        """Repair the job's stored inputs whenever they are damaged, until canceled. By default, this does nothing."""
+
     @abstractmethod
     async def follow(self) -> None:
         """Do a committee member's work between votes, such as fetching inputs as they appear, until canceled."""

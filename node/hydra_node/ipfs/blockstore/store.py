@@ -152,6 +152,18 @@ class BlockStore:
             )
         return data
 
+    def verify(self, cid: Cid) -> bool:
+        """Return whether the block is present and not corrupt. A corrupt block is quarantined, to be fetched again."""
+        try:
+            self.get(cid)
+        except (BlockNotFoundError, CorruptBlockError):
+            return False
+        return True
+
+    def is_intact(self, root: Cid) -> bool:
+        """Return whether `root` and all its descendants pass `verify`. Every block is read, also after a failure."""
+        return not [cid for cid in walk_dag(root, self.available_links) if not self.verify(cid)]
+
     def has(self, cid: Cid) -> bool:
         """Return whether the block is present, without verifying it."""
         return self._path(cid.digest).is_file()
