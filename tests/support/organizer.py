@@ -19,15 +19,20 @@ WORDS_OF_A_CHAIN = re.compile(r"\b(stak\w+|escrow\w*|gas|fees?|wallets?|password
 
 @dataclass
 class Organizer(OrganizerPage):
-    """The owner of the network in `home`, with a `page` that accepts every question and records the `alerts`."""
+    """The owner of the network in `home`, with a `page` that accepts every question and records the `alerts`.
+
+    `printed` is the output of the latest `host start`.
+    """
 
     home: Path
     alerts: list[str]
+    printed: str = ""
 
     def start(self) -> None:
         """Run `host start` without a password or a terminal, and open the link that it prints."""
         started = run_in(self.home, "host", "start", "--not-at-boot", password=None, timeout=600)
         assert started.returncode == 0, started.stderr
+        self.printed = started.stdout
         [link] = re.findall(r"http://127.0.0.1:\d+/#key=\S+", started.stdout)
         self.page.goto(link)
         self.page.get_by_role("link", name="People", exact=True).wait_for()

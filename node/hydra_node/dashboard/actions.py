@@ -11,13 +11,15 @@ import os
 import runpy
 import sys
 import zipfile
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any, ClassVar
 
 import msgspec
+from filelock import FileLock
 
-from hydra_node.chain.bindings.events import Revoked
 from hydra_node.client.client import Client
+from hydra_node.dashboard.copies import selection_digest
 from hydra_node.datasets.columns import LabelKind
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import PersonalDataChoice, ReadOptions
@@ -27,6 +29,8 @@ from hydra_node.models.exported.script import script_placeholders
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import AUTO_MODEL
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
+from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system import filesystem
 
@@ -35,17 +39,30 @@ FILES, DRAFT, OUTPUT = "files", "draft", "output"
 Number = Annotated[int, msgspec.Meta(ge=1, lt=10**18)]
 
 
+def output_lock(folder: Path) -> FileLock:
+    """Return the lock that a process holds while it uses or replaces the output of the task in `folder`."""
+    return FileLock(folder / "output.lock")
+
+
 class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknown_fields=True):
     """The base class of the dashboard's slow operations, each of which is saved on disk and runs in a worker process.
 
     Attributes:
         needs_host: Whether the action would spend money on a public chain, and is therefore refused there.
+        opens_job: Whether the action opens a job or a campaign, which canceling the action must cancel too.
+        can_cancel: Whether the page offers to cancel the action while it runs.
+        keeps_files: Whether the action, if it comes without files, uses those of the last one with its `task_name`.
+        withdrawals: The `withdrawal_mark` of each of the `copied_campaigns` when the action was asked for.
         request_id: A random ID of the user's request. If the action runs again after an interruption, it finds the job
             that it has already opened by this ID, and does not open another. `StartJob` has the same ID as the
             `PlanJob` before it, and so uses the data that was prepared for that plan.
     """
 
     needs_host: ClassVar[bool] = True
+    opens_job: ClassVar[bool] = False
+    can_cancel: ClassVar[bool] = True
+    keeps_files: ClassVar[bool] = False
+    withdrawals: dict[int, str] = {}
     request_id: str = ""
 
     @property
@@ -54,12 +71,16 @@ class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknow
         return str(self.__struct_config__.tag)
 
     @property
-    def copied_campaign(self) -> int | None:
-        """The ID of the campaign whose items the action's result has copied, if any.
+    def copied_campaigns(self) -> Sequence[int]:
+        """The IDs of the campaigns whose items the action's result has copied.
 
         The dashboard deletes such a result when one of those items is dropped or withdrawn.
         """
-        return None
+        return ()
+
+    def known_names(self, folder: Path) -> dict[str, str]:
+        """Return what the page says in place of the paths and IDs that messages have, given the task's `folder`."""
+        return {f"{uploads}{os.sep}": "" for uploads in (folder / FILES).glob("*")}
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
         """Carry out what the organizer has asked for on the dashboard. Every subclass implements this method.
@@ -113,10 +134,10 @@ class CreateCampaign(PageAction, tag="collect"):
     """The dashboard's action that opens a data campaign, from the fields of the Collect form.
 
     The campaign asks for recordings of the sentences in the uploaded file `prompts`, or for more items like those in
-    the uploaded `reference`. A campaign cannot be changed later, so a warning about that file stops the action, unless
-    `accepts_warnings` is set.
+    the uploaded `reference`. A warning about that file stops the action, unless `accepts_warnings` is set.
     """
 
+    opens_job = keeps_files = True
     license: str
     consent: str
     title: str = ""
@@ -149,11 +170,11 @@ class CreateCampaign(PageAction, tag="collect"):
 class PlanJob(PageAction, tag="plan"):
     """The dashboard's action that plans a training job, without opening or publishing anything.
 
-    The data is that of the campaign with the ID `campaign`, or else the uploaded file `data`.
+    The data is that of the `campaigns` with these IDs, together with each file or folder that was uploaded as `data`.
     """
 
     title: str = ""
-    campaign: Number | None = None
+    campaigns: list[Number] = []
     columns: _Columns = msgspec.field(default_factory=_Columns)
 
     @property
@@ -161,23 +182,35 @@ class PlanJob(PageAction, tag="plan"):
         return "train"  # shared with `StartJob`, which thereby finds the uploaded file
 
     @property
-    def copied_campaign(self) -> int | None:
-        return None if isinstance(self, StartJob) else self.campaign
+    def copied_campaigns(self) -> Sequence[int]:
+        return () if self.opens_job else self.campaigns
+
+    def known_names(self, folder: Path) -> dict[str, str]:
+        datasets = {cid: f"collection {number}" for number, cid in self._snapshots(folder).items()}
+        return super().known_names(folder) | datasets
+
+    def _snapshot_file(self, folder: Path) -> Path:
+        return folder / f"datasets-{self.request_id}.json"
+
+    def _snapshots(self, folder: Path) -> dict[int, str]:
+        """Return the CID of each campaign's dataset as of the plan, once the plan has read them."""
+        return load_record(self._snapshot_file(folder), dict[int, str]) or {}
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
         return {"plan": msgspec.to_builtins(client.plan_job(self._request(client, folder, AUTO_MODEL, None)))}
 
     def _request(self, client: Client, folder: Path, model: str, epochs: float | None) -> JobRequest:
-        data = _uploaded(folder, "data")
-        if self.campaign:
-            # An open campaign grows. With its later items, a job would differ from its plan, and from a repetition.
-            snapshot = folder / f"dataset-{self.request_id}"
-            if not snapshot.exists():
-                filesystem.write_private(snapshot, client.dataset(f"campaign:{self.campaign}").cid.encode())
-            data = snapshot.read_text(encoding="utf-8")
+        files = sorted(map(str, (folder / FILES / "data").glob("*")))
+        if not (files or self.campaigns):
+            raise HydraError("choose a collection or a file first")
+        # An open campaign grows. With its later items, a job would differ from its plan, and from a repetition.
+        snapshots = self._snapshots(folder)
+        if not snapshots:
+            snapshots = {number: client.dataset(f"campaign:{number}").cid for number in self.campaigns}
+            save_record(self._snapshot_file(folder), snapshots)
         return JobRequest(
-            data=data,
-            columns=self.columns.to_options(),
+            data=[*snapshots.values(), *files],
+            columns=self.columns.to_options() if files else ReadOptions(),
             model=model,
             title=self.title,
             training=TrainingOptions(epochs=epochs, min_trainers=1),
@@ -192,6 +225,7 @@ class StartJob(PlanJob, tag="train"):
     the job would send to the trainers.
     """
 
+    opens_job = keeps_files = True
     model: Annotated[str, msgspec.Meta(pattern=rf"^({AUTO_MODEL}|openai/whisper-[\w-]+)$")] = AUTO_MODEL
     epochs: float | None = None
 
@@ -231,7 +265,7 @@ class ExportModel(_OnOneJob, tag="model"):
         job = client.job(self.number)
         out = folder / DRAFT / f"hydra-job-{self.number}"
         exported = job.export(out)
-        _archive(client, out)
+        _archive(client, out.with_suffix(".zip"))
         return {"step": exported.step, "is_final": exported.is_final}
 
 
@@ -241,24 +275,58 @@ class ExportDataset(_OnOneJob, tag="dataset"):
     needs_host = True  # waiting for a campaign's dataset also advances the campaign, and collects its refund
 
     @property
-    def copied_campaign(self) -> int | None:
-        return self.number
+    def copied_campaigns(self) -> Sequence[int]:
+        return [self.number]
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
-        filesystem.remove(folder / OUTPUT)  # if this run fails, nothing would notice later withdrawals from that
-        history = client.session.reader.history
-        history.refresh()
-        withdrawals = len(history.find(Revoked, job_id=self.number))  # first, so that none is missed
-        out = folder / DRAFT / f"hydra-dataset-{self.number}"
-        dataset = client.dataset(f"campaign:{self.number}")
-        count = dataset.export(out)
+        return _export_datasets(client, folder, [self.number], f"hydra-dataset-{self.number}.zip")
+
+
+class ExportDatasets(PageAction, tag="datasets"):
+    """The dashboard's action that saves several `campaigns` in one zip file.
+
+    Each gets a folder of its own, since their columns, licenses and consents may differ.
+    """
+
+    campaigns: Annotated[list[Number], msgspec.Meta(min_length=1)]
+
+    @property
+    def copied_campaigns(self) -> Sequence[int]:
+        return self.campaigns
+
+    def run(self, client: Client, folder: Path) -> dict[str, Any]:
+        return _export_datasets(client, folder, sorted(set(self.campaigns)), "hydra-datasets.zip")
+
+
+def _export_datasets(client: Client, folder: Path, campaigns: Sequence[int], name: str) -> dict[str, Any]:
+    """Write the datasets of some campaigns to a zip file with this `name`, in the draft of the task in `folder`.
+
+    Returns:
+        The numbers of contributed `items` and of the sponsor's `examples`, and the campaigns' `selection_digest`s.
+    """
+    filesystem.remove(folder / OUTPUT)  # if this run fails, nothing would notice later withdrawals from that
+    ledger = ReviewLedger.of(client.config.home, client.session.reader)
+    rows, examples, selections = 0, 0, {}
+    for number in campaigns:
+        # Building a dataset first brings the review up to date. If that changes anything, the digest from before no
+        # longer describes the dataset, and one from afterward could already include a later arrival.
+        for _ in range(2):
+            selections[number] = selection_digest(ledger, number)
+            dataset = client.dataset(f"campaign:{number}")
+            if selections[number] == selection_digest(ledger, number):
+                break
+        out = folder / DRAFT / f"hydra-dataset-{number}"
+        rows += dataset.export(out)
         # Beside the folder, since a program that reads all of that would count each row twice.
         with contextlib.suppress(InvalidDataError):  # photos and recordings do not fit
             dataset.export(out.with_suffix(".csv"))
-        _archive(client, out)
-        filesystem.remove(out)
-        filesystem.remove(out.with_suffix(".csv"))
-        return {"items": count, "withdrawals": withdrawals}
+        if (collection := ledger.collection(number)) and (own := collection.state.examples):
+            examples += len(own.rows)
+    written = list((folder / DRAFT).iterdir())
+    _archive(client, folder / DRAFT / name)
+    for path in written:
+        filesystem.remove(path)
+    return {"items": rows - examples, "examples": examples, "selections": list(selections.items())}
 
 
 class CompareJobs(_OnOneJob, tag="compare"):
@@ -280,7 +348,11 @@ class Predict(_OnOneJob, tag="predict"):
     texts: list[str] = []
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
-        export = folder.parent / ExportModel(number=self.number).task_name / OUTPUT
+        export = filesystem.private_directory(folder.parent / ExportModel(number=self.number).task_name)
+        with output_lock(export):  # the model is exported again when its job ends
+            return self._predict(client, folder, export / OUTPUT)
+
+    def _predict(self, client: Client, folder: Path, export: Path) -> dict[str, Any]:
         script = next(export.glob("*/predict.py"), None)
         if script is None:
             raise HydraError(f"the model of job {self.number} is not prepared", remedy="prepare it on the job's page")
@@ -307,13 +379,23 @@ def _shorten_table(answer: str) -> str:
     return "\n".join(f"{label} ({max(map(float, chances)):.0%})" for label, *chances in rows)
 
 
-def _archive(client: Client, folder: Path) -> None:
-    """Write a folder, and any files beside it, to a zip file with the folder's name."""
+def _archive(client: Client, file: Path) -> None:
+    """Create a zip `file` with all else that is in its folder."""
     client.session.report(Busy("packing the download"))
-    paths = sorted(folder.parent.rglob("*"))
-    with zipfile.ZipFile(folder.with_suffix(".zip"), "w") as archive:  # weights and recordings do not compress
+    paths = sorted(file.parent.rglob("*"))
+    with zipfile.ZipFile(file, "w") as archive:  # weights and recordings do not compress
         for path in paths:
-            archive.write(path, path.relative_to(folder.parent))
+            archive.write(path, path.relative_to(file.parent))
 
 
-AnyAction = CreateCampaign | PlanJob | StartJob | StartVolunteer | ExportModel | ExportDataset | CompareJobs | Predict
+AnyAction = (
+    CreateCampaign
+    | PlanJob
+    | StartJob
+    | StartVolunteer
+    | ExportModel
+    | ExportDataset
+    | ExportDatasets
+    | CompareJobs
+    | Predict
+)

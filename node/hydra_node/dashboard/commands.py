@@ -35,7 +35,7 @@ class PageCommand(msgspec.Struct, forbid_unknown_fields=True):
 
     Attributes:
         kind: What to do.
-        name: The person or member whom the command concerns.
+        name: The person or member whom the command concerns, or the name of a new invitation.
         names: The people to confirm.
         number: Depending on the kind: the ID of a job, campaign or invitation, the hours of a pause, or how many people
             a new invitation admits.
@@ -76,7 +76,7 @@ def run(command: PageCommand, client: Client, network: HostedNetwork) -> dict[st
 def _manage_group(command: PageCommand, network: HostedNetwork) -> dict[str, Any]:
     match command.kind:
         case CommandKind.INVITE:
-            network.invite(people=command.number)
+            network.invite(people=command.number, name=command.name)
         case CommandKind.CLOSE_INVITATION:
             network.revoke(command.number)
         case CommandKind.CONFIRM_PEOPLE if command.names:  # no names would mean everybody, also those who just came

@@ -8,7 +8,10 @@ import segno
 
 from hydra_node.client.client import Client
 from hydra_node.daemon.activity import TrainerState
+from hydra_node.hosting.folder import HostFolder
+from hydra_node.hosting.members import MemberBook
 from hydra_node.hosting.network import HostedNetwork, InvitationLinks
+from hydra_node.roles.participant.own_host import HOST_FOLDER
 
 
 def describe_group(client: Client, network: HostedNetwork, *, with_members: bool) -> dict[str, Any]:
@@ -35,6 +38,7 @@ def describe_group(client: Client, network: HostedNetwork, *, with_members: bool
         "problems": status.problems,
         "advice": status.advice,
         "invitations": [_invitation(each) for each in status.invitations],
+        "code_names": MemberBook.load(HostFolder(client.config.home / HOST_FOLDER).members_file).invitation_names(),
         "people": network.people(),
         "members": [asdict(each) | {"is_owner": each.address == client.address} for each in members],
     }
@@ -50,6 +54,7 @@ def _invitation(links: InvitationLinks) -> dict[str, Any]:
     by_address = links.page_link_by_address != links.page_link and with_qr_code(links.page_link_by_address)
     return {
         "number": links.number,
+        "name": links.name,
         "places_left": links.places_left,
         "uses_left": links.uses_left,
         "for_phones": with_qr_code(links.page_link),

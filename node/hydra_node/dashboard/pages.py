@@ -15,10 +15,12 @@ from hydra_node.client.volunteer import VolunteerStatus
 from hydra_node.daemon.activity import earnings_of
 from hydra_node.dashboard import training
 from hydra_node.dashboard.actions import PageAction
-from hydra_node.dashboard.tasks import TaskStatus
+from hydra_node.dashboard.copies import selection_digest
+from hydra_node.dashboard.tasks import SavedTask, TaskState, TaskStatus
 from hydra_node.dashboard.view import ChainView
+from hydra_node.dashboard.wording import without_flags
 from hydra_node.datasets.columns import with_role
-from hydra_node.errors import printable
+from hydra_node.errors import InvalidOptionError, printable
 from hydra_node.evaluation.results import Outcome
 from hydra_node.events import Plan
 from hydra_node.models.exported.script import script_placeholders
@@ -86,12 +88,32 @@ def describe_machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]
     }
 
 
-def describe_task(action: PageAction, status: TaskStatus) -> dict[str, Any]:
+def describe_task(task: SavedTask, action: PageAction, status: TaskStatus) -> dict[str, Any]:
     """Return the JSON of one of the dashboard's background tasks: its status, and its form's fields under `action`."""
-    described = msgspec.structs.asdict(status) | {"action": action}
+    described = msgspec.structs.asdict(status) | {"action": action, "can_cancel": action.can_cancel}
     if outcome := status.result.get("outcome"):
         described["result"] = {"outcome": training.describe_outcome(msgspec.convert(outcome, Outcome))}
+    if plan := status.result.get("plan"):
+        described["result"] = {"plan": plan | {"message": without_flags(plan["message"])}}
+    if task.is_canceled:
+        described |= {"state": TaskState.RUNNING, "stage": "canceling", "result": {}, "can_cancel": False}
     return described
+
+
+def is_outdated(view: ChainView, status: TaskStatus) -> bool:
+    """Return whether the download of datasets that a task has prepared has other items than the page now shows."""
+    selections = status.result.get("selections", ())
+    return any(digest != selection_digest(view.reviews, number) for number, digest in selections)
+
+
+def require_new_title(view: ChainView, title: str) -> None:
+    """Raise InvalidOptionError if people could mistake a campaign with this title for one that is open or has items."""
+    for number in view.projection.campaigns:
+        row = _status(view, number) | _campaign_row(view, number)
+        is_same = (row["title"] or "").casefold().split() == title.casefold().split()
+        if title and is_same and (row["is_open"] or row["items"]):
+            remedy = f"choose another, or add to collection {number} on its page"
+            raise InvalidOptionError("--title is that of another collection", remedy=remedy)
 
 
 def model_inputs(export: Path) -> dict[str, Any]:

@@ -9,29 +9,28 @@ that of another user's server.
 import asyncio
 import contextlib
 import hmac
-import logging
 import secrets
-import shutil
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
-from aiohttp import BodyPartReader, MultipartReader, hdrs, web
+import msgspec
+from aiohttp import BodyPartReader, hdrs, web
 from aiohttp.typedefs import Handler
 
-from hydra_node.chain.bindings.events import Revoked
 from hydra_node.chain.rpc.client import RETRY_SECONDS
 from hydra_node.client.client import Client
-from hydra_node.daemon.activity import TrainerState
 from hydra_node.dashboard import commands, pages
-from hydra_node.dashboard.actions import AnyAction, ExportDataset, ExportModel, PageAction, StartVolunteer
-from hydra_node.dashboard.group import describe_group, own_trainer_state
+from hydra_node.dashboard.actions import AnyAction, CreateCampaign, ExportDataset, PageAction
+from hydra_node.dashboard.copies import withdrawal_mark
+from hydra_node.dashboard.group import describe_group
 from hydra_node.dashboard.reviews import ReviewApi
-from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState
-from hydra_node.dashboard.training import is_trained
+from hydra_node.dashboard.tasks import SavedTask, TaskRunner
+from hydra_node.dashboard.upkeep import keep_tasks_going
+from hydra_node.dashboard.uploads import receive_uploads
 from hydra_node.dashboard.view import ChainWatcher
 from hydra_node.errors import HydraError
 from hydra_node.events import DashboardStarted, Listener
@@ -64,15 +63,6 @@ WEB = "127.0.0.1:0"
 Another user of the computer can pose as the dashboard while it is down, and learn its next key if the port stays the
 same. A free port makes that harder; see the threat model.
 """
-TASK_CHECK_SECONDS = 2.0
-
-_log = logging.getLogger(__name__)
-
-FIELDS = ("prompts", "reference", "data", "input")
-"""The names of the fields in the dashboard's forms through which a user can upload files."""
-MAX_FILES = 200_000
-_DISK_SHARE = 3  # a file is stored again when it is imported, and again as samples
-_CHUNK_BYTES = 2**20
 
 
 class Dashboard(WebServer):
@@ -100,6 +90,7 @@ class Dashboard(WebServer):
             web.get("/group", self._group),
             web.post("/commands", self._command),
             web.post("/tasks", self._start_task),
+            web.post("/tasks/{task}/cancel", self._cancel_task),
             web.delete("/tasks/{task}", self._delete_task),
             web.get("/downloads/{task}/{ticket}", self._download),
             *reviews.routes(),
@@ -129,7 +120,7 @@ class Dashboard(WebServer):
         # The tasks come first. One that has opened a job is then never seen before the chain has that job.
         found = self._runner.tasks()
         tasks = {
-            name: pages.describe_task(action, status) | self._download_of(task)
+            name: pages.describe_task(task, action, status) | self._download_of(task)
             for name, (task, action, status) in found.items()
         }
         with self._watcher.snapshot(overview=not job) as view:
@@ -137,6 +128,9 @@ class Dashboard(WebServer):
                 page: dict[str, Any] | None = pages.describe_machine(view, self._client.volunteer.status())
             else:
                 page = pages.job_page(view, int(job)) if job else pages.overview(view)
+            download = ExportDataset(number=int(job)).task_name if job else "datasets"
+            if download in found:
+                tasks[download]["is_outdated"] = pages.is_outdated(view, found[download][2])
             chain = {"id": view.chain_id, "now": view.now, "currency": view.currency, "is_hosted": view.is_hosted}
         return {"chain": chain, "page": page, "tasks": tasks}
 
@@ -169,7 +163,19 @@ class Dashboard(WebServer):
         with filesystem.scratch_folder(".upload-", self._runner.folder) as scratch:
             files = filesystem.private_directory(scratch.resolve() / "files")
             count = await receive_uploads(form, request.content_length, files)
-            self._runner.start(action, files if count else None)
+            self._runner.start(await asyncio.to_thread(self._checked, action), files if count else None)
+        return json_response({})
+
+    def _checked(self, action: PageAction) -> PageAction:
+        """Return an action with its `withdrawals` as of now. Raises HydraError if it conflicts with what exists."""
+        with self._watcher.snapshot(overview=True) as view:
+            if isinstance(action, CreateCampaign):
+                pages.require_new_title(view, action.title)
+            marks = {number: withdrawal_mark(view, number) for number in action.copied_campaigns}
+        return msgspec.structs.replace(action, withdrawals=marks)
+
+    async def _cancel_task(self, request: web.Request) -> web.StreamResponse:
+        await asyncio.to_thread(self._runner.cancel, self._named_task(request))
         return json_response({})
 
     async def _delete_task(self, request: web.Request) -> web.StreamResponse:
@@ -242,96 +248,7 @@ def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] =
             async with server.running(address, port, tls) as chosen:
                 url = f"{listen_url(address, chosen, secure=tls is not None)}#key={key}"
                 report(DashboardStarted(f"press Ctrl-C to stop; the dashboard is at {url}", url))
-                await _keep_tasks_going(runner, watcher, client, until=lambda: chain.history.rollbacks != rollbacks)
+                await keep_tasks_going(runner, watcher, client, until=lambda: chain.history.rollbacks != rollbacks)
                 raise HydraError("the host has restored a backup", remedy="start the dashboard again")
 
     return session.start(serve, daemon=chain)
-
-
-async def _keep_tasks_going(
-    runner: TaskRunner, watcher: ChainWatcher, client: Client, until: Callable[[], bool]
-) -> None:
-    """Resume interrupted tasks, and export each job that the page has started, whether or not the page is open."""
-    # If the page has lent this computer, a restart must not leave a job waiting for it all night.
-    lending = SavedTask(runner.folder / StartVolunteer().task_name)
-    if lending.is_done:
-        runner.start(StartVolunteer())
-    while not until():
-        try:
-            runner.resume_interrupted()
-            if lending.is_done and await asyncio.to_thread(own_trainer_state, client) is TrainerState.STOPPED:
-                runner.delete(lending)  # since its owner has ended that
-            await asyncio.to_thread(_expire_withdrawn, runner, watcher)
-            for export in await asyncio.to_thread(_due_exports, runner, watcher):
-                runner.start(export)
-        except (HydraError, OSError) as error:
-            _log.warning("the dashboard's tasks are delayed: %s", error)
-        await asyncio.sleep(TASK_CHECK_SECONDS)
-
-
-def _expire_withdrawn(runner: TaskRunner, watcher: ChainWatcher) -> None:
-    """Delete each download of a dataset from which somebody has withdrawn since it was prepared."""
-    for _, action, status in runner.tasks().values():
-        if isinstance(action, ExportDataset) and status.state is TaskState.DONE:
-            with watcher.snapshot(overview=True) as view:
-                withdrawals = len(view.history.find(Revoked, job_id=action.number))
-            if withdrawals > status.result.get("withdrawals", 0):
-                runner.expire(action.number)
-
-
-def _due_exports(runner: TaskRunner, watcher: ChainWatcher) -> list[ExportModel]:
-    """Return the exports to start: the first when training is over, and another when the job's audit is final."""
-    due = []
-    for _, action, status in runner.tasks().values():
-        if not isinstance(action, ExportModel) or status.state is TaskState.RUNNING:
-            continue
-        is_waiting = status.state is TaskState.WAITING
-        if not is_waiting and (action.has_job_ended or status.result.get("is_final")):
-            continue
-        with watcher.snapshot(overview=True) as view:
-            job = view.projection.jobs.get(action.number)
-            if job and (job.ended_at or (is_waiting and is_trained(view, action.number))):
-                due.append(ExportModel(number=action.number, has_job_ended=bool(job.ended_at)))
-    return due
-
-
-async def receive_uploads(form: MultipartReader, size: int, folder: Path) -> int:
-    """Save the remaining files of a multipart form as `folder/FIELD/FILENAME`, and return how many there were.
-
-    Args:
-        form: The request's body. The name of a file may include the folders that it was in.
-        size: The length of that body in bytes.
-        folder: An empty folder, given as an absolute path without symbolic links.
-
-    Raises:
-        HydraError: The disk is too full, there are too many files, or one has an unusable name.
-    """
-    free = shutil.disk_usage(folder).free
-    if size * _DISK_SHARE > free:
-        expected = f"{size * _DISK_SHARE / 1e9:.1f} GB, to store and convert the files"
-        raise HydraError(f"this computer has {free / 1e9:.1f} GB free", expected=expected, remedy="free some space")
-    count = 0
-    while (part := await form.next()) is not None:
-        count += 1
-        if count > MAX_FILES:
-            raise HydraError(f"there are more than {MAX_FILES:,} files", remedy="put them into one zip file")
-        if not isinstance(part, BodyPartReader) or part.name not in FIELDS or not part.filename:
-            raise HydraError("the form has a part that is not a file of any field")
-        try:
-            await _save_upload(part, folder / part.name, part.filename)
-        except (OSError, ValueError) as error:
-            reason = getattr(error, "strerror", None) or error
-            raise HydraError(f"cannot store {part.filename[:200]!r} ({reason})", remedy="rename the file") from None
-    return count
-
-
-async def _save_upload(part: BodyPartReader, folder: Path, name: str) -> None:
-    path = (folder / name).resolve()
-    # The sender chooses the name, which may be absolute or contain "..".
-    if folder not in path.parents:
-        raise ValueError("its name leads out of its folder")
-    path.parent.mkdir(parents=True, exist_ok=True)
-    # Two names can be the same file on a disk that ignores case. The second must fail, and not replace the first.
-    with path.open("xb") as file:
-        while chunk := await part.read_chunk(_CHUNK_BYTES):
-            file.write(chunk)

@@ -27,6 +27,7 @@ from hydra_node.system.processes import python_command
 
 MAX_ATTEMPTS = 3
 """How many workers one run of the dashboard starts for a task, if they keep dying, as they would for lack of memory."""
+_CANCELED = "canceled"
 
 
 class TaskState(StrEnum):
@@ -52,6 +53,8 @@ class TaskStatus(msgspec.Struct, kw_only=True):
         error: Why the task has failed. It names options by their flags, as the command line does.
         columns: The headings of the table that has caused the error, which the page then offers in its fields.
         result: What the action has returned.
+        may_have_opened: Whether a worker has reached the point after which it opens a job or a campaign.
+        opened: The ID of that job or campaign once it is known, or else 0.
     """
 
     state: TaskState = TaskState.RUNNING
@@ -61,6 +64,8 @@ class TaskStatus(msgspec.Struct, kw_only=True):
     error: str = ""
     columns: tuple[str, ...] = ()
     result: dict[str, Any] = {}
+    may_have_opened: bool = False
+    opened: int = 0
 
 
 @dataclass(frozen=True)
@@ -83,6 +88,11 @@ class SavedTask:
         """Whether the task exists, and has succeeded."""
         status = self.status()
         return status is not None and status.state is TaskState.DONE
+
+    @property
+    def is_canceled(self) -> bool:
+        """Whether the user has canceled the task, which lasts only until all that it has opened is canceled too."""
+        return (self.folder / _CANCELED).exists()
 
     def save(self, action: PageAction, state: TaskState = TaskState.RUNNING, error: str = "") -> None:
         """Write a new action into the task's folder, with a fresh status.
@@ -169,7 +179,8 @@ class TaskRunner:
 
         Args:
             action: What to do.
-            uploads: A folder of files, which is moved into the task. Without it, the task keeps the files that it has.
+            uploads: A folder of files, which is moved into the task. Without it, the task keeps the files that it has
+                if the action `keeps_files`.
 
         Raises:
             HydraError: The last task with this name is still running, unless the action is a `Predict`, which stops
@@ -178,16 +189,17 @@ class TaskRunner:
         task = SavedTask(filesystem.private_directory(self.folder / action.task_name))
         status = task.status()
         if isinstance(action, Predict):  # refused, it would leave the page showing the last answer for the new input
-            supervisor.stop(task.worker_file)
-        elif status and status.state is TaskState.RUNNING:
+            self.stop_worker(task)
+        elif task.is_canceled or (status and status.state is TaskState.RUNNING):
             raise HydraError("this is already under way", remedy="wait for it, or cancel it")
         if not isinstance(action, StartJob):
             action = msgspec.structs.replace(action, request_id=secrets.token_hex(8))
         elif not task.has_plan(action.request_id):  # a second tab would open a second job, or one on other data
             raise HydraError("this plan has been started or replaced meanwhile", remedy="make a new one")
-        if uploads:
+        if uploads or not action.keeps_files:
             filesystem.remove(task.folder / "status.json")  # after a crash, its plan would stand for the new files
             filesystem.remove(task.folder / FILES)
+        if uploads:
             filesystem.replace(uploads, task.folder / FILES)
         task.save(action)
         self._attempts[task] = 0
@@ -210,25 +222,44 @@ class TaskRunner:
             else:
                 error = "the work has stopped unexpectedly, perhaps for lack of memory or disk space; free some, and "
                 error += f"try again. The details are in {task.folder / 'worker.log'}"
-                task.save_status(TaskStatus(state=TaskState.FAILED, error=error))
+                task.save_status(msgspec.structs.replace(status, state=TaskState.FAILED, error=error))
+
+    def cancel(self, task: SavedTask) -> None:
+        """Delete a task or, if it may have opened a job or a campaign, mark it as canceled. Blocking.
+
+        A worker that was stopped in the middle of a transaction would never say what it has opened. So it goes on until
+        it has, and `upkeep` then cancels that. The worker saves `may_have_opened` before it looks for the mark, and
+        this method does the reverse, so at least one of them sees the other.
+        """
+        filesystem.write_private(task.folder / _CANCELED, b"")
+        status = task.status()
+        if not (status and status.may_have_opened):
+            self.delete(task)
+
+    def stop_worker(self, task: SavedTask) -> None:
+        """Stop the process that works on a task, if there is one. Blocking."""
+        supervisor.stop(task.worker_file)
+
+    def discard(self, task: SavedTask, action: PageAction, reason: str) -> None:
+        """Delete all files of a task, and leave its `action` on the page as one that has failed. Blocking."""
+        self.delete(task)
+        task.save(action, TaskState.FAILED, reason)
 
     def delete(self, task: SavedTask) -> None:
         """Stop a task's worker if it is running, and delete the task with all its files."""
         filesystem.remove(task.folder / "action.json")  # first, so that the task is not resumed
-        supervisor.stop(task.worker_file)
+        self.stop_worker(task)
         filesystem.remove(task.folder)
 
     def expire(self, campaign: int) -> None:
         """Delete the results of the tasks that have copied a campaign's data, because that data has changed. Blocking.
 
-        Call this after an item was dropped, corrected or withdrawn. It affects a planned job and a dataset download.
+        Call this after an item was dropped or corrected. It affects a planned job and a dataset download.
         Their tasks are marked as failed, with a message that asks the user to repeat them.
         """
         for task, action, status in self.tasks().values():
-            if action.copied_campaign == campaign and status.state is not TaskState.FAILED:
-                self.delete(task)
-                error = "the data has changed through a review or a withdrawal, so do this again"
-                task.save(action, TaskState.FAILED, error)
+            if campaign in action.copied_campaigns and status.state is not TaskState.FAILED:
+                self.discard(task, action, "the data has changed through your review, so do this again")
 
     def _start_worker(self, task: SavedTask) -> None:
         self._attempts[task] += 1

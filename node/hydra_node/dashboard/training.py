@@ -9,7 +9,7 @@ import msgspec
 
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Result
-from hydra_node.chain.contracts.lifecycle import opening_event
+from hydra_node.chain.contracts.lifecycle import WAITING_FOR_TRAINERS, opening_event, phase_of
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, describe_model, job_title, parse_published
 from hydra_node.dashboard.view import ChainView
 from hydra_node.datasets.exporting.provenance import pseudonym
@@ -26,6 +26,8 @@ from hydra_node.protocol.jobs.registration import enrollment
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.protocol.learning_curve import SCALE, StepMetrics, extend
 from hydra_node.protocol.settlements import SettlementDocument
+from hydra_node.roles.participant.computers import Computer, ComputerState, count_trainers
+from hydra_node.system.terminal import pluralize
 from hydra_node.web.cache import CachedDocument
 
 MAX_TRAINERS = 200
@@ -44,13 +46,28 @@ def describe_summary(view: ChainView, number: int) -> dict[str, Any]:
     """Return the JSON of a training job's row in the overview: its title, progress, cost and validation score."""
     spec = _spec(view, number)
     head = certified_head_of(view.history, number)
+    is_waiting = view.is_hosted and phase_of(view.projection, view.now, number).label == WAITING_FOR_TRAINERS
     return {
+        "waits_for": describe_wait(spec, view.computers()) if spec and is_waiting else "",
         "title": spec and job_title(spec),
         "description": spec and describe_model(spec),
         "progress": _progress(view, number, head),
         "spent_wei": str(_spent(view, number, spec, head)),
         "validation": _validation(view.run_of(number).curve()),
     }
+
+
+def describe_wait(spec: TrainingSpec, computers: Sequence[Computer]) -> str:
+    """Say in a few words why a job on a hosted network has not begun to train, given the network's `computers`."""
+    ready = [each for each in computers if each.state is ComputerState.READY]
+    missing = spec.min_trainers - count_trainers(ready, takes_tabs=spec.browsers)
+    if missing <= 0:
+        return "the computers are loading the model and the data"
+    if count_trainers(computers, takes_tabs=spec.browsers) >= spec.min_trainers:
+        return "waiting for computers that train another job"
+    if any(each.is_tab for each in ready):  # which are of no use, or together count as one trainer
+        return f"waiting for {pluralize(missing, 'computer')} with Hydra installed"
+    return f"waiting for {pluralize(missing, 'more computer')}" if ready else "waiting for computers"
 
 
 def scored_jobs(view: ChainView) -> list[dict[str, Any]]:

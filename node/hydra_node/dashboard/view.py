@@ -16,6 +16,7 @@ from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import greeting
 from hydra_node.evaluation.results import Assessment, Outcome
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.roles.participant.computers import Computer, fetch_computers
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.jobs import records
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
@@ -36,6 +37,7 @@ class ChainView:
         load: A `DocumentCache.load`, which returns a document from IPFS without waiting for it.
         wallets: The names of the local wallets, by address.
         names: The names of a hosted network's people and members, by address. Only its owner learns them.
+        computers: Asks a hosted network for the computers and tabs that could train. Blocking.
         reviews: The campaigns' items that this machine has fetched, and the decisions about them.
         run_of: Returns the checkpoints and the validation curve that this machine has of a job, given its ID.
         outcome_of: Returns a checkpoint's results on a test set, given its CID.
@@ -51,6 +53,7 @@ class ChainView:
     load: Callable[..., CachedDocument[Any]]
     wallets: Mapping[str, str]
     names: Mapping[str, str]
+    computers: Callable[[], list[Computer]]
     reviews: ReviewLedger
     run_of: Callable[[int], RunFolder]
     outcome_of: Callable[[str], Outcome | None]
@@ -121,6 +124,7 @@ class ChainWatcher:
                 load=self._listed.load if overview else self._viewed.load,
                 wallets=self._wallets(),
                 names=self.names(),
+                computers=partial(fetch_computers, client.rpc),
                 reviews=ReviewLedger.of(self._home, client),
                 run_of=self._run_of,
                 outcome_of=partial(records.load_outcome, self._home),

@@ -1,6 +1,5 @@
 """The process that carries out one of the dashboard's tasks: `python -m hydra_node.dashboard.worker FOLDER`."""
 
-import os
 import signal
 import sys
 import threading
@@ -8,8 +7,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from hydra_node.client.client import Client
-from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, CreateCampaign, ExportModel, StartJob
+from hydra_node.dashboard.actions import DRAFT, OUTPUT, CreateCampaign, ExportModel, PageAction, StartJob, output_lock
 from hydra_node.dashboard.tasks import SavedTask, TaskState, TaskStatus
+from hydra_node.dashboard.wording import without_flags
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Event, Note, Notice, Planning, Topic
@@ -18,6 +18,7 @@ from hydra_node.system import extras, filesystem, logs, processes
 MAX_NOTES = 40
 MAX_COLUMNS = 200
 MAX_TEXT_LENGTH = 2000
+_OPENED = (Topic.JOB_CREATED, Topic.CAMPAIGN_CREATED)
 
 
 @dataclass
@@ -25,25 +26,33 @@ class _Reporter:
     """Writes a client's events, which come from any thread, to the `status` of a `task`."""
 
     task: SavedTask
+    action: PageAction
     status: TaskStatus
     _lock: threading.Lock = field(default_factory=threading.Lock, init=False)
 
     def report(self, event: Event) -> None:
         is_warning = isinstance(event, Notice) and event.topic is Topic.NOTICE
-        text = self.shorten(str(event))
+        text = without_flags(self.shorten(str(event)))
         with self._lock:
             if isinstance(event, Busy):
                 self.status.stage = text
-            elif (is_warning or isinstance(event, Note | Planning)) and text not in self.status.notes:
+            elif isinstance(event, Notice) and event.topic in _OPENED and event.job and self.action.opens_job:
+                self.status.opened = event.job
+            elif (is_warning or isinstance(event, Note | Planning)) and text and text not in self.status.notes:
                 self.status.notes = [*self.status.notes, text][:MAX_NOTES]
             else:
                 return
             self.task.save_status(self.status)
 
+    def announce_opening(self) -> None:
+        with self._lock:
+            self.status.may_have_opened = True
+            self.task.save_status(self.status)
+
     def shorten(self, text: str) -> str:
-        """Bound a message, and let it name an uploaded file as its owner knows it, without the task's folder."""
-        for uploads in (self.task.folder / FILES).glob("*"):
-            text = text.replace(f"{uploads}{os.sep}", "")
+        """Bound a message, and let it name files and collections as their owner knows them."""
+        for internal, known in self.action.known_names(self.task.folder).items():
+            text = text.replace(internal, known)
         return text[:MAX_TEXT_LENGTH]
 
 
@@ -55,8 +64,8 @@ def run(task: SavedTask) -> None:
     action, earlier = task.action(), task.status()
     if action is None or earlier is None:
         return
-    status = TaskStatus(started_at=earlier.started_at)
-    reporter = _Reporter(task, status)
+    status = TaskStatus(started_at=earlier.started_at, may_have_opened=earlier.may_have_opened, opened=earlier.opened)
+    reporter = _Reporter(task, action, status)
     draft = task.folder / DRAFT
 
     def confirm(_question: str) -> bool:
@@ -64,7 +73,9 @@ def run(task: SavedTask) -> None:
         if has_warnings and isinstance(action, CreateCampaign) and not action.accepts_warnings:
             status.result = {"has_warnings": True}
             raise HydraError("nothing has started yet", remedy="read the warnings below, and mend the file or go on")
-        return True  # the button was the answer
+        if action.opens_job:
+            reporter.announce_opening()
+        return not task.is_canceled  # the button was the answer
 
     try:
         # The action writes to a draft folder that replaces the output only on success, so no download is ever half
@@ -73,8 +84,9 @@ def run(task: SavedTask) -> None:
         draft.mkdir()
         with extras.explain_missing_imports():
             result = action.run(Client(on_event=reporter.report, confirm=confirm), task.folder)
-        filesystem.remove(task.folder / OUTPUT)
-        filesystem.replace(draft, task.folder / OUTPUT)
+        with output_lock(task.folder):
+            filesystem.remove(task.folder / OUTPUT)
+            filesystem.replace(draft, task.folder / OUTPUT)
     except HydraError as error:
         error.respell({})  # back to flags, each of which the page replaces by the title of a field
         status.error = reporter.shorten(str(error))

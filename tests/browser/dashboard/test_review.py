@@ -44,12 +44,16 @@ def sources(folder: Path) -> list[Path]:
 
 
 @pytest.fixture(scope="module")
-def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
+def ledger(tmp_path_factory: pytest.TempPathFactory) -> ReviewLedger:
+    return ReviewLedger(tmp_path_factory.mktemp("review") / "ledger")
+
+
+@pytest.fixture(scope="module")
+def page(ledger: ReviewLedger) -> Iterator[Page]:
     """A browser that has opened the dashboard. Campaigns 1 to 5 hold the `sources`."""
     chromium = require_browser()
-    folder = tmp_path_factory.mktemp("review")
+    folder = ledger.path.parent
     sponsor = WalletStore(folder / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
-    ledger = ReviewLedger(folder / "ledger")
     for number, source in enumerate(sources(folder), 1):
         deliver(ledger, source, *SUBMISSIONS, campaign=number, sponsor=sponsor)
     ledger.write("UPDATE items SET moderation = '' WHERE campaign = ?", [(1,)])
@@ -142,3 +146,26 @@ def test_a_label_is_corrected_in_the_list_of_the_most_doubted(page: Page) -> Non
     check_looks(page, "correction")
     first.get_by_role("button", name="Save").click()
     expect(first).to_contain_text("label before the correction1")
+
+
+def test_saving_one_correction_keeps_what_is_typed_in_another_card(page: Page) -> None:
+    visit(page, "5?submission=2")
+    saved, other = (page.locator(".items li").nth(index) for index in (0, 1))
+    for card, text in ((saved, "The first."), (other, "The second.")):
+        card.get_by_text("Make a correction").click()
+        card.get_by_role("textbox").fill(text)
+    saved.get_by_role("button", name="Save").click()
+    expect(saved).to_contain_text("before the correction")
+    expect(saved.get_by_role("textbox")).to_be_hidden()
+    expect(other.get_by_role("textbox")).to_have_value("The second.")
+
+
+def test_a_clip_that_was_listed_before_it_was_stored_plays(page: Page, ledger: ReviewLedger) -> None:
+    store = f"UPDATE submissions SET is_stored = ? WHERE submission = {5 << 32 | 1}"
+    ledger.write(store, [(False,)])
+    visit(page, "5?submission=1")
+    first = page.locator(".items li").first
+    expect(first).to_contain_text("on its way")
+    ledger.write(store, [(True,)])
+    first.locator("audio").evaluate("player => player.play()")
+    expect(first.locator("audio")).to_have_js_property("currentTime", 1)

@@ -39,7 +39,7 @@ def make_plan(organizer: Organizer, file: Path) -> None:
     """Give the file, and follow the advice of the errors about its label and its one row with personal data."""
     organizer.go("Train")
     form = organizer.page.locator("#plan")
-    form.get_by_label("File", exact=True).set_input_files(file)
+    form.get_by_label("Files", exact=True).set_input_files(file)
     if not form.get_by_label("Column with the answers").input_value():
         organizer.press("Make a plan")
         organizer.sees(".field:has(#plan-data) .field-error", "set “Column with the answers” to mood")

@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import os
 import socket
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest.mock import MagicMock
 
@@ -11,13 +13,31 @@ import aiohttp
 import pytest
 
 from hydra_node.chain.bindings.events import Revoked
-from hydra_node.dashboard.actions import OUTPUT, ExportDataset, PlanJob, Predict, StartJob
-from hydra_node.dashboard.server import _keep_tasks_going
+from hydra_node.collection.entries import Terms
+from hydra_node.collection.folder import Collections
+from hydra_node.dashboard import upkeep, worker
+from hydra_node.dashboard.actions import (
+    DRAFT,
+    OUTPUT,
+    CreateCampaign,
+    ExportDataset,
+    ExportModel,
+    PlanJob,
+    Predict,
+    StartJob,
+)
+from hydra_node.dashboard.copies import withdrawal_mark
 from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState, TaskStatus
+from hydra_node.dashboard.upkeep import keep_tasks_going
+from hydra_node.dashboard.view import ChainView
+from hydra_node.datasets import items
+from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
+from hydra_node.events import Notice, Topic
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.system import supervisor
 from hydra_node.web import server
-from tests.integration.dashboard.test_tasks import install_model
+from tests.integration.dashboard.test_tasks import install_model, wait_for_end
 from tests.support.dashboards import WITH_KEY, chainless_dashboard
 from tests.support.events import make_event
 from tests.unit.dashboard.test_pages import ADA, snapshot
@@ -29,6 +49,7 @@ pytestmark = pytest.mark.timeout(300)
 def runner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TaskRunner:
     """A runner that starts no process, so that a test plays the worker."""
     monkeypatch.setattr(TaskRunner, "_start_worker", lambda *_: None)
+    monkeypatch.setattr(upkeep, "TASK_CHECK_SECONDS", 0)
     return TaskRunner(tmp_path, {})
 
 
@@ -38,19 +59,25 @@ def finish(task: SavedTask, **result: object) -> None:
 
 def plan(runner: TaskRunner, campaign: int) -> StartJob:
     """Make a plan, and return what its button sends."""
-    runner.start(PlanJob(campaign=campaign))
+    runner.start(PlanJob(campaigns=[campaign], withdrawals={campaign: "0"}))
     task, action, _ = runner.tasks()["train"]
     finish(task, plan={"message": ""})
-    return StartJob(campaign=campaign, request_id=action.request_id)
+    return StartJob(campaigns=[campaign], request_id=action.request_id)
 
 
-def prepare_download(runner: TaskRunner, campaign: int) -> SavedTask:
-    runner.start(ExportDataset(number=campaign))
+def prepare_download(runner: TaskRunner, campaign: int, mark: str = "0") -> SavedTask:
+    runner.start(ExportDataset(number=campaign, withdrawals={campaign: mark}))
     task = SavedTask(runner.folder / f"dataset-{campaign}")
     (task.folder / OUTPUT).mkdir()
     (task.folder / OUTPUT / "data.zip").touch()
-    finish(task, withdrawals=0)
+    finish(task)
     return task
+
+
+async def tend(runner: TaskRunner, view: ChainView) -> None:
+    """Let the dashboard look after its tasks once."""
+    watcher = MagicMock(snapshot=lambda overview: contextlib.nullcontext(view))
+    await keep_tasks_going(runner, watcher, MagicMock(), until=iter([False, True]).__next__)
 
 
 def test_a_plan_opens_one_job_and_none_after_it_was_replaced(runner: TaskRunner) -> None:
@@ -72,7 +99,22 @@ def test_a_job_trains_on_what_the_campaign_had_when_it_was_planned(runner: TaskR
     client.dataset().cid = "with-later-junk"
     runner.start(start)
     task.action().run(client, task.folder)
-    assert client.create_job.call_args.args[0].data == "planned"
+    assert client.create_job.call_args.args[0].data == ["planned"]
+
+
+def test_a_plan_reads_all_chosen_collections_and_files_and_no_earlier_file(runner: TaskRunner, tmp_path: Path) -> None:
+    client = MagicMock(dataset=lambda name: MagicMock(cid=f"cid of {name}"))
+    client.plan_job.return_value = {}
+    (tmp_path / "upload" / "data").mkdir(parents=True)
+    for name in ("a.csv", "b.zip"):
+        (tmp_path / "upload" / "data" / name).touch()
+    for upload, files in ((tmp_path / "upload", ["a.csv", "b.zip"]), (None, [])):
+        runner.start(PlanJob(campaigns=[1, 2]), upload)
+        task, action, _ = runner.tasks()["train"]
+        finish(task, **action.run(client, task.folder))
+        sources = [Path(each).name for each in client.plan_job.call_args.args[0].data]
+        assert sources == ["cid of campaign:1", "cid of campaign:2", *files]
+        assert action.known_names(task.folder)["cid of campaign:2"] == "collection 2"
 
 
 def test_a_review_ends_the_plan_and_the_download_of_its_campaign(runner: TaskRunner) -> None:
@@ -85,11 +127,77 @@ def test_a_review_ends_the_plan_and_the_download_of_its_campaign(runner: TaskRun
 
 @pytest.mark.parametrize("campaign", [1, 2])
 async def test_a_withdrawal_deletes_the_download(runner: TaskRunner, campaign: int) -> None:
-    download = prepare_download(runner, 1)
-    view = snapshot(make_event(Revoked, job_id=campaign, submission_id=7, contributor=ADA, deferred=False))
-    watcher = MagicMock(snapshot=lambda overview: contextlib.nullcontext(view))
-    await _keep_tasks_going(runner, watcher, MagicMock(), until=iter([False, True]).__next__)
-    assert (download.archive() is None) == (campaign == 1)
+    download, _ = prepare_download(runner, 1), plan(runner, 1)
+    await tend(runner, snapshot(make_event(Revoked, job_id=campaign, submission_id=7, contributor=ADA, deferred=False)))
+    assert (download.archive() is None) == (not runner.tasks()["train"][2].result) == (campaign == 1)
+
+
+async def test_a_withdrawal_that_no_chain_knows_deletes_the_download(runner: TaskRunner, tmp_path: Path) -> None:
+    collections, columns = Collections(tmp_path / "host"), (Column("text", "text", "input", shape=(100,)),)
+    terms = Terms(campaign=1, network="", sponsor=ADA, title="", columns=columns, license="", consent="")
+    collection = collections.create(terms)
+    collection.receive([items.encode(columns, {"text": "habari"})], ADA, "payload", b"commitment")
+    view = snapshot(reviews=ReviewLedger(tmp_path / "reviews.sqlite", collections))
+    download = prepare_download(runner, 1, withdrawal_mark(view, 1))
+    await tend(runner, view)
+    assert download.archive()
+    collection.withdraw([1])
+    await tend(runner, view)
+    assert download.archive() is None and "withdrawn" in download.status().error
+
+
+@pytest.mark.parametrize(("moment", "opened"), [("reading", []), ("sending", [3]), ("done", [3])])
+async def test_cancel_leaves_no_collection_open_whenever_it_comes(
+    runner: TaskRunner, monkeypatch: pytest.MonkeyPatch, moment: str, opened: list[int]
+) -> None:
+    task, campaigns, canceled = SavedTask(runner.folder / "collect"), [], []
+
+    def client(on_event, confirm):
+        def create_campaign(_request):
+            if moment == "reading":  # the worker is told to stop, but gets a little further
+                with monkeypatch.context() as patch:
+                    patch.setattr(TaskRunner, "delete", lambda *_: None)
+                    runner.cancel(task)
+            if not confirm("Open it?"):
+                raise HydraError("declined")
+            if moment == "sending":
+                runner.cancel(task)
+                assert task.action(), "or nobody would learn what the transaction opens"
+            campaigns.append(3)
+            on_event(Notice("campaign 3 is open", Topic.CAMPAIGN_CREATED, job=3))
+            return MagicMock(number=3)
+
+        return MagicMock(create_campaign=create_campaign)
+
+    monkeypatch.setattr(worker, "Client", client)
+    monkeypatch.setattr(upkeep, "Client", MagicMock())
+    monkeypatch.setattr(upkeep.escrow, "cancel", lambda _session, number: canceled.append(number))
+    monkeypatch.setattr("hydra_node.dashboard.actions.CampaignRequest", MagicMock())
+    runner.start(CreateCampaign(license="CC0-1.0", consent="Yes"))
+    worker.run(task)
+    if moment == "done":
+        runner.cancel(task)
+    await tend(runner, snapshot())
+    assert campaigns == canceled == opened and not runner.tasks()
+
+
+def test_a_new_export_waits_for_a_running_prediction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    script = "import pathlib, sys\nwith open(sys.argv[1]) as pipe:\n    pipe.read()\n"
+    install_model(tmp_path, script + "print(pathlib.Path(__file__).with_name('weights').read_text())", takes="TEXT")
+    export, pipe = SavedTask(tmp_path / "model-1"), tmp_path / "pipe"
+    (export.folder / OUTPUT / "hydra-job-1" / "weights").write_text("earlier")
+    export.save(ExportModel(number=1))
+    monkeypatch.setattr(ExportModel, "run", lambda _action, _client, folder: (folder / DRAFT / "later").touch() or {})
+    monkeypatch.setattr(worker, "Client", MagicMock())
+    os.mkfifo(pipe)
+    runner = TaskRunner(tmp_path, {"HYDRA_HOME": str(tmp_path / "home")})
+    runner.start(Predict(number=1, texts=[str(pipe)]))
+    with ThreadPoolExecutor(1) as thread, pipe.open("w"):  # which opens once the script runs, and then lets it go on
+        exporting = thread.submit(worker.run, export)
+        with pytest.raises(TimeoutError):
+            exporting.result(timeout=1)
+    assert wait_for_end(runner, SavedTask(tmp_path / "predict-1")).result == {"answer": "earlier"}
+    assert export.is_done and (export.folder / OUTPUT / "later").exists()
 
 
 def test_a_restart_clears_a_half_deleted_task_and_a_half_received_upload(runner: TaskRunner, tmp_path: Path) -> None:

@@ -66,7 +66,8 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
         "load": lambda *_: CachedDocument(),
         "wallets": {ADA: "ada"},
         "names": {},
-        "reviews": MagicMock(delivery=lambda _: None),
+        "computers": list,
+        "reviews": MagicMock(delivery=lambda _: None, collection=lambda _: None, collections=None),
     }
     records = {
         "run_of": lambda _: MagicMock(curve=ValidationCurve),

@@ -58,5 +58,8 @@ export function startTask(action, files = []) {
   return send("/tasks", form);
 }
 
+/** Stop a task, and cancel the job or collection that it has opened meanwhile, if any. */
+export const cancelTask = (name) => send(`/tasks/${name}/cancel`);
+
 /** Stop a task if it runs, and delete it. */
 export const deleteTask = (name) => send(`/tasks/${name}`, undefined, "DELETE");

@@ -65,6 +65,17 @@ export const buttonBar = (...buttons) => h("p", { class: "buttons" }, buttons);
 export const inlineRow = (...content) => h("div", { class: "row" }, content);
 export const tileList = (...tiles) => h("dl", { class: "numbers" }, tiles);
 
+/** Create a checkbox for each of the `choices`, which are pairs of a number and a text. Some numbers are `checked`. */
+export const checkboxes = (prefix, choices, checked) =>
+  choices.map(([value, text]) => {
+    const id = `${prefix}-${value}`;
+    const box = h("input", { id, type: "checkbox", value, checked: checked.includes(value) });
+    return h("div", { class: "field check" }, box, h("label", { for: id }, bdi(text)));
+  });
+
+/** Return the numbers that are checked among the `checkboxes` in an element. */
+export const checkedNumbers = (place) => [...place.querySelectorAll(":checked")].map((each) => Number(each.value));
+
 /** Wrap a name from another person, so that a right-to-left script in it cannot reorder the text around it. */
 export const bdi = (text) => h("bdi", {}, text);
 

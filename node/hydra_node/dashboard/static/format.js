@@ -125,7 +125,7 @@ const phaseTag = (job, label, end) =>
 export function phase(job) {
   if (!isHosted()) return phaseTag(job, job.phase, job.until);
   const wasStopped = job.is_canceled && job.kind === "training" && job.phase === "settled";
-  const label = wasStopped ? "stopped early" : (HOSTED_PHASES[job.phase] ?? job.phase);
+  const label = wasStopped ? "stopped early" : job.waits_for || (HOSTED_PHASES[job.phase] ?? job.phase);
   // Any other deadline than a collection's is only the worst case, which would pass for an estimate.
   return phaseTag(job, label, job.phase === "accepting data" && job.until);
 }

@@ -1,12 +1,13 @@
 // The page of one training job or campaign.
 
 import { command } from "./api.js";
-import { campaignActions, campaignTiles, contributionTables } from "./collect.js";
+import { campaignActions, campaignTiles, contributionTables, showReopening, withdrawnPanel } from "./collect.js";
 import { at, bdi, buttonBar, facts, h, hint, panel, show, table, tile, tileList, update } from "./dom.js";
 import { account, amount, count, isHosted, named, percent, phase } from "./format.js";
 import { outcome } from "./outcome.js";
-import { computersPanel, invitationPanel, volunteerButton, waitingPeople } from "./people.js";
+import { codeChooser, computersPanel, volunteerButton, waitingPeople } from "./people.js";
 import { besideOthers, modelPanel, showTryBox } from "./results.js";
+import { showSentences } from "./sentences.js";
 import { button } from "./tasks.js";
 import { assessment, curves, tiles } from "./training.js";
 
@@ -20,6 +21,7 @@ export function clear() {
     place.replaceChildren();
     place.removeAttribute("data-key");
   }
+  for (const id of ["reopen", "job-sentences"]) at(id).hidden = true;
   delete at("job-page").dataset.stage;
   show("job-title", "Loading …");
 }
@@ -73,19 +75,20 @@ function campaign(page, tasks, group) {
     const review = h("a", { class: "button", href: `#review/${number}` }, "Review the data");
     return part("actions", canReview, () => canReview && buttonBar(review));
   }
-  const actionData = [isOpen, canReview, page.items > 0, tasks[`dataset-${number}`]];
+  const actionData = [isOpen, canReview, page.can_change, page.items > 0, tasks[`dataset-${number}`]];
   part("actions", actionData, () => campaignActions(page, tasks));
+  part("withdrawn", page.withdrawn_items, () => page.withdrawn_items > 0 && withdrawnPanel(page));
+  showReopening(page, tasks[`reopen-${number}`]);
+  showSentences(page, tasks[`sentences-${number}`]);
   const everybody = group?.people ?? [];
-  const [code] = (group?.invitations ?? []).toSorted((one, other) => other.places_left - one.places_left);
-  const newCode = h("a", { href: "#people" }, "Make a new one");
-  const noCode = h("p", { class: "panel" }, "No code has a place left. ", newCode);
-  part(
-    "outcome",
-    [isOpen, code, group?.is_owner, page.title],
-    () => isOpen && group?.is_owner && (code?.places_left ? invitationPanel(code, page.title, group.advice) : noCode),
-  );
+  const codes = isOpen && group?.is_owner && group.invitations;
+  part("outcome", [codes, page.title], () => codes && codeChooser("job-outcome", group, page.title));
   part("people", everybody, () => waitingPeople(everybody));
-  part("audits", [contributions, everybody], () => contributions && contributionTables(contributions, everybody));
+  part(
+    "audits",
+    [contributions, everybody],
+    () => contributions && contributionTables(contributions, everybody, group?.code_names),
+  );
 }
 
 function groups(rows) {

@@ -2,6 +2,7 @@
 // fetched every second and drawn again, except in the review of a campaign.
 
 import { DisconnectedError, request, takeKey } from "./api.js";
+import { backup } from "./backup.js";
 import { collect } from "./collect.js";
 import { at, h, update } from "./dom.js";
 import { capitalized, setChain, tick } from "./format.js";
@@ -24,6 +25,7 @@ const PAGES = {
   people: { title: "People", draw: people },
   train: { title: "Train", draw: train },
   results: { title: "Results", draw: results },
+  backup: { title: "Backup", draw: backup },
   machine: { title: "This computer", draw: machine, path: "/machine" },
 };
 

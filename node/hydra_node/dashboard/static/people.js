@@ -11,6 +11,7 @@ const CERTIFICATE_ADVICE = `The phone warns that the page is not private, becaus
   this computer from an impostor in the same network.`;
 
 const qrCode = ({ image }, name) => h("img", { class: "qr", src: image, alt: `QR code: ${name}` });
+const anotherCode = () => h("a", { href: "#people" }, "Make another code");
 const selectable = (text) => h("code", { class: "selectable" }, text);
 const small = (id, text, subject, act, question) =>
   button(id, text, act, { kind: "plain", label: `${text}: ${subject}`, question });
@@ -30,8 +31,8 @@ at("poster-print").addEventListener("click", () => print());
 at("poster-close").addEventListener("click", () => at("poster").close());
 
 /** Create the panel with which people join through one invitation. */
-export function invitationPanel(invitation, title, advice) {
-  const { number, for_phones: code, by_address: fallback } = invitation;
+function invitationPanel(invitation, title, advice, chooser = null) {
+  const { number, for_phones: code, by_address: fallback, places_left: places } = invitation;
   const steps = [
     "Scan this code with your phone's camera, and open the link. ",
     invitation.has_own_certificate && CERTIFICATE_ADVICE,
@@ -47,8 +48,11 @@ export function invitationPanel(invitation, title, advice) {
     h(
       "div",
       {},
-      h("h2", {}, "Invite people ", h("span", { class: "tag" }, `invitation ${number}`)),
-      paragraph(`They scan it with a phone, or open the link below. ${count(invitation.places_left)} places are left.`),
+      h("h2", {}, "Invite people ", h("span", { class: "tag" }, bdi(invitation.name))),
+      chooser,
+      places > 0
+        ? paragraph(`They scan it with a phone, or open the link below. Places left: ${count(places)}.`)
+        : h("p", { class: "warning" }, "This code has no place left. ", anotherCode()),
       paragraph(selectable(code.link)),
       buttonBar(
         enlarge("show", "Show large, or print", code),
@@ -71,6 +75,25 @@ export function invitationPanel(invitation, title, advice) {
       ),
     ),
   );
+}
+
+/** The number of the invitation that a collection's page shows. Only the organizer changes it, or closes that one. */
+let shownCode = 0;
+
+/** Create the panel with one of the `group`'s codes, and a menu that draws another into the element with the ID `place`. */
+export function codeChooser(place, group, title) {
+  const { invitations: codes, advice } = group;
+  const code =
+    codes.find((each) => each.number === shownCode) ?? codes.find((each) => each.places_left > 0) ?? codes[0];
+  if (!code) return h("p", { class: "panel" }, "All codes are closed. ", anotherCode());
+  shownCode = code.number;
+  const change = ({ target }) => {
+    shownCode = Number(target.value);
+    show(place, codeChooser(place, group, title));
+  };
+  const options = codes.map((each) => h("option", { value: each.number, selected: each === code }, each.name));
+  const menu = h("select", { id: "shown-code", "aria-label": "Code to show", change }, options);
+  return invitationPanel(code, title, advice, codes.length > 1 && menu);
 }
 
 /** Create the panel that asks the organizer to confirm newcomers. Return null if nobody waits for that. */
@@ -166,9 +189,19 @@ export function volunteerButton(state, task) {
   return state === "stopped" && [task?.state !== "running" && buttonBar(start), progress("volunteer", task)];
 }
 
-at("invite").addEventListener("submit", (event) => {
+at("invite").addEventListener("submit", async (event) => {
   event.preventDefault();
-  command("invite", { number: at("invite-places").value }).catch((error) => alert(error.message));
+  const pressed = at("invite-button");
+  if (pressed.ariaBusy) return;
+  pressed.ariaBusy = "true";
+  try {
+    await command("invite", { name: at("invite-name").value, number: at("invite-places").value });
+    at("invite-name").value = "";
+    show("invite-error");
+  } catch (error) {
+    show("invite-error", h("p", { class: "field-error" }, capitalized(error.message)));
+  }
+  pressed.ariaBusy = null;
 });
 
 /** Draw the People page, which only the owner of a hosted network sees. */
@@ -187,5 +220,7 @@ export function people({ group, tasks }) {
   update("people-computers", [computers, members, ownTrainer, tasks.volunteer], () =>
     computersPanel(group, volunteerButton(ownTrainer, tasks.volunteer), members),
   );
-  update("people-codes", invitations, () => invitations.map((each) => invitationPanel(each, "Join us", advice)));
+  update("people-codes", invitations, () =>
+    invitations.map((each) => invitationPanel(each, `Join us: ${each.name}`, advice)),
+  );
 }

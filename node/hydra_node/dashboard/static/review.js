@@ -2,7 +2,7 @@
 // #review/N?doubted=true lists the items of all submissions, the most doubted first.
 
 import { request } from "./api.js";
-import { bdi, disclosure, facts, h, hint, inlineRow, show, table, tile, tileList } from "./dom.js";
+import { at, bdi, disclosure, facts, h, hint, inlineRow, show, table, tile, tileList } from "./dom.js";
 import { account, count, named } from "./format.js";
 
 const LONG_TEXT_CHARACTERS = 300;
@@ -13,6 +13,8 @@ const STATES = { kept: "Kept", flagged: "Flagged", withheld: "Withheld", dropped
 const sum = (numbers) => numbers.reduce((total, each) => total + each, 0);
 const sizeOf = (submission) => sum(Object.keys(STATES).map((state) => submission[state]));
 const tag = (text, kind = "") => h("span", { class: `tag ${kind}` }, text);
+const isOnItsWay = (item) => item.cells.length === 0 && item.state !== "rejected";
+const correctionId = ({ submission, items, column }) => `correction-${submission}-${items}-${encodeURI(column)}`;
 const contributor = ({ name, contributor: address }) =>
   account(name || `${address.slice(0, 6)}…${address.slice(-4)}`, address);
 
@@ -25,6 +27,7 @@ function cell({ name, text, png, wav }) {
 }
 
 function contents(item) {
+  if (isOnItsWay(item)) return hint("Its content is on its way, or its file is damaged.");
   if (item.cells.length === 0) return hint("Its content is not available.");
   const cells = h("div", { class: "cells" }, item.cells.map(cell));
   if (!item.is_sensitive) return cells;
@@ -45,6 +48,9 @@ export class ReviewPage {
   #signal;
   #updates = Promise.resolve();
   #drawn;
+  #needsRenewal = true;
+  /** The corrections that have been typed but not saved, by the IDs of their fields. They outlast a new drawing. */
+  #drafts = new Map();
 
   constructor(campaign, query, signal) {
     this.#campaign = campaign;
@@ -58,9 +64,7 @@ export class ReviewPage {
     show("review-error");
     show("review-body");
     this.#queue();
-    // Only the list of submissions renews itself. Among items, that would interrupt a recording or a correction.
-    if (this.#query.has("submission") || this.#query.has("doubted")) return;
-    const timer = setInterval(() => this.#queue(), POLL_MS);
+    const timer = setInterval(() => this.#needsRenewal && this.#queue(), POLL_MS);
     this.#signal.addEventListener("abort", () => clearInterval(timer));
   }
 
@@ -73,8 +77,11 @@ export class ReviewPage {
     try {
       // A decision is sent without the signal, because leaving the page must not lose it.
       if (change) await this.#request({ method: "POST", body: JSON.stringify(change) });
+      if (change?.action === "correct") this.#finishCorrection(change);
       const page = await this.#request({ signal: this.#signal });
       show("review-error");
+      // A page of items renews itself only while it lacks something, since that interrupts a recording.
+      this.#needsRenewal = page.items.length === 0 || page.items.some(isOnItsWay);
       const key = JSON.stringify(page);
       if (key !== this.#drawn) show("review-body", this.#warning(page), this.#view(page));
       this.#drawn = key;
@@ -83,6 +90,13 @@ export class ReviewPage {
       show("review-error", h("p", { class: "panel bad" }, error.message));
       if (change) scrollTo(0, 0);
     }
+  }
+
+  #finishCorrection(change) {
+    const id = correctionId(change);
+    if (this.#drafts.get(id) === change.value) this.#drafts.delete(id);
+    const forms = at(id)?.closest("details");
+    if (forms) forms.open = [...forms.querySelectorAll("[id]")].some((each) => this.#drafts.has(each.id));
   }
 
   #view(page) {
@@ -215,15 +229,18 @@ export class ReviewPage {
       { class: "panel", "data-state": state },
       h("div", { class: "row spread" }, labels, canChange && buttons),
       contents(item),
-      canChange && forms.length > 0 && disclosure(null, "Make a correction", forms),
+      canChange && forms.length > 0 && disclosure(`corrections-${submission}-${index}`, "Make a correction", forms),
     );
   }
 
   /** Return a form that replaces the `value` of a `column`: a menu for a class label, and otherwise a text area. */
   #correction(change, { classes }) {
     const choices = classes[change.column].map((name) => h("option", { value: name }, name));
-    const control = choices.length > 0 ? h("select", {}, choices) : h("textarea", { dir: "auto" });
-    control.value = change.value;
+    const id = correctionId(change);
+    const input = () => this.#drafts.set(id, control.value);
+    const control =
+      choices.length > 0 ? h("select", { id, input }, choices) : h("textarea", { id, input, dir: "auto" });
+    control.value = this.#drafts.get(id) ?? change.value;
     const click = () => this.#queue({ ...change, action: "correct", value: control.value });
     const save = h("button", { type: "button", class: "plain", click }, "Save");
     return h("div", { class: "correction" }, h("label", {}, change.column, control), save);

@@ -1,6 +1,6 @@
 // Buttons and forms that make the server do something, and the progress of the slow actions, which are called tasks.
 
-import { deleteTask, startTask } from "./api.js";
+import { cancelTask, startTask } from "./api.js";
 import { at, disclosure, h, show, update } from "./dom.js";
 import { capitalized, since } from "./format.js";
 
@@ -38,7 +38,7 @@ export function progress(name, task) {
     { class: "working" },
     h("p", { role: "status" }, capitalized(task.stage), " …"),
     h("span", { class: "quiet" }, since(task.started_at), " so far. You can close this page."),
-    button(`${name}-cancel`, "Cancel", () => deleteTask(name), { kind: "plain" }),
+    task.can_cancel && button(`${name}-cancel`, "Cancel", () => cancelTask(name), { kind: "plain" }),
   );
 }
 
@@ -76,7 +76,10 @@ function showError(form, error) {
     return control.type === "checkbox" ? `select ${title}` : `set ${title} to`;
   });
   const [, flag] = /^(?:[Ii]nvalid )?(--[a-z-]+)/.exec(error) ?? [];
-  const culprit = (flag && controlFor(form, flag)) || form.querySelector("[type=file]:enabled") || form.elements[0];
+  const culprit =
+    (flag && controlFor(form, flag)) ||
+    form.querySelector("[type=file]:enabled") ||
+    form.querySelector("input:enabled");
   culprit.ariaInvalid = "true";
   const message = h("p", { class: "field-error", role: "alert" }, capitalized(text));
   culprit.closest(".field").append(message);
@@ -86,25 +89,33 @@ function showError(form, error) {
 
 /**
  * Make a form start the server's action that has the form's ID as its name. `adjust` may change that action before it
- * is sent. The form keeps its input, also after an error.
+ * is sent, and returns a text if the form is incomplete. The form keeps its input, also after an error.
  */
-export function startOnSubmit(form, adjust = (_action, _files) => {}) {
-  form.querySelector(".columns-options").append(at("columns-template").content.cloneNode(true));
+export function startOnSubmit(form, adjust) {
+  form.querySelector(".columns-options")?.append(at("columns-template").content.cloneNode(true));
   for (const label of form.querySelectorAll(".columns-options label")) {
     label.htmlFor = `${form.id}-${label.htmlFor}`;
     label.parentElement.querySelector("input, select").id = label.htmlFor;
   }
+  let isSending = false;
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
+    if (isSending) return;
     const { action, files } = readForm(form);
     const place = `${form.id}-task`;
     showError(form, "");
-    const needsFile = form.querySelector("[type=file]:enabled");
-    if (needsFile && files.length === 0) return showError(form, "choose a file first");
-    adjust(action, files);
+    const mistake = adjust(action, files);
+    if (mistake) return showError(form, mistake);
+    isSending = true;
     show(place, h("p", { class: "working", role: "status" }, "Copying the files …"));
-    await startTask({ action: form.id, ...action }, files).catch((error) => showError(form, error.message));
-    delete at(place).dataset.key; // so that the same error is shown again
+    try {
+      await startTask({ action: form.id, ...action }, files);
+      delete at(place).dataset.key; // so that the same error is shown again
+    } catch (error) {
+      show(place);
+      showError(form, error.message);
+    }
+    isSending = false;
   });
 }
 

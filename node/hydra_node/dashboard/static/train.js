@@ -1,37 +1,58 @@
 // The Train page: choose the data, see the plan for the computers that are ready, and start the job.
 
 import { deleteTask, startTask } from "./api.js";
-import { at, bdi, buttonBar, disclosure, h, hint, panel, paragraph, update } from "./dom.js";
+import {
+  at,
+  bdi,
+  buttonBar,
+  checkboxes,
+  checkedNumbers,
+  disclosure,
+  h,
+  hint,
+  panel,
+  paragraph,
+  update,
+} from "./dom.js";
+import { usableCampaigns } from "./downloads.js";
 import { capitalized, count, duration } from "./format.js";
 import { jobList } from "./overview.js";
 import { computersPanel, volunteerButton } from "./people.js";
-import { button, notes, showFieldsets, showFormTask, startOnSubmit } from "./tasks.js";
+import { button, notes, showFormTask, startOnSubmit } from "./tasks.js";
 
-const MAX_TITLE_LENGTH = 80;
+/** A job's title has at most 80 characters, and ends in a word such as ", overnight". */
+const MAX_TITLE_LENGTH = 69;
 const form = at("plan");
-const source = at("plan-campaign");
+const collections = at("plan-campaigns");
+const pickers = [at("plan-data"), at("plan-folder")];
 let isAwaitingJob = false;
 
 startOnSubmit(form, (action, files) => {
-  const [, file] = files[0] ?? [];
-  const title = file ? file.webkitRelativePath.split("/")[0] || file.name : source.selectedOptions[0].textContent;
-  action.title = [...title.replace(/[\p{C}\p{Z}]/gu, " ")].slice(0, MAX_TITLE_LENGTH).join("");
+  action.campaigns = checkedNumbers(collections);
+  const titles = action.campaigns.map((number) => at(`plan-${number}`).labels[0].textContent);
+  const names = new Set([...titles, ...files.map(([, file]) => file.webkitRelativePath.split("/")[0] || file.name)]);
+  const title = [...names].join(" + ").replace(/[\p{C}\p{Z}]/gu, " ");
+  action.title = [...title].slice(0, MAX_TITLE_LENGTH).join("");
+  return names.size === 0 && "choose a collection or a file first";
 });
-const showSource = () => showFieldsets(form, source.value ? "campaign" : "file");
-source.addEventListener("change", showSource);
+form.addEventListener("change", () => {
+  at("plan-clear").hidden = pickers.every((each) => each.files.length === 0);
+});
+at("plan-clear").addEventListener("click", () => {
+  for (const each of pickers) each.value = "";
+  form.dispatchEvent(new Event("change"));
+});
 
 /** Offer own campaigns with data, since a member's can have the same title. The address can name one: #train/1. */
 function offerCampaigns(campaigns) {
-  const offered = campaigns
-    .filter((each) => each.is_own && each.items > 0)
-    .map((each) => [each.number, each.title ?? `Collection ${each.number}`]);
-  const named = location.hash.split("/")[1];
-  const chosen = named ?? (source.options.length > 0 ? source.value : undefined);
-  update(source.id, [offered, named], () => {
-    const options = [...offered, ["", "A file or folder on this computer"]];
-    return options.map(([value, title]) => h("option", { value, selected: String(value) === chosen }, title));
+  const offered = usableCampaigns(campaigns);
+  const named = Number(location.hash.split("/")[1] ?? 0);
+  at("plan-collections").hidden = offered.length === 0;
+  update(collections.id, [offered, named], () => {
+    const isNewlyNamed = named > 0 && collections.dataset.named !== String(named);
+    collections.dataset.named = named;
+    return checkboxes("plan", offered, isNewlyNamed ? [named] : checkedNumbers(collections));
   });
-  showSource();
 }
 
 function choiceCard(name, choice, planned, plan) {
@@ -62,6 +83,8 @@ function planPanel(task, choices) {
   const fallback = plan.baseline && "If training does not beat the baseline, a simple model, you get that one.";
   return panel(
     ["Plan for ", bdi(task.action.title)],
+    plan.predicted?.length > 0 &&
+      paragraph("It learns to predict the column ", h("strong", {}, bdi(plan.predicted.join(", "))), "."),
     paragraph(
       `The model learns from ${count(plan.train_samples)} samples, and is tested on ${count(plan.validation_samples)} others. `,
       fallback,

@@ -1,0 +1,147 @@
+// The sentences of a collection, on its page: search them, correct, retire and restore one, and add more.
+
+import { request, send } from "./api.js";
+import { at, buttonBar, h, hint, inlineRow, paragraph, show, table, update } from "./dom.js";
+import { capitalized, count } from "./format.js";
+import { button, notes, showFormTask, startOnSubmit } from "./tasks.js";
+
+const SEARCH_DELAY_MS = 250;
+const form = at("sentences");
+
+/** What the panel shows: the collection's `number`, the `start` of its page, and the index that is `edited`. */
+let shown = { number: 0, start: 0, edited: -1, version: "" };
+let latest;
+let loading = new AbortController();
+let isAdding = false;
+
+const path = () => `/collections/${shown.number}/sentences`;
+
+async function load() {
+  loading.abort();
+  loading = new AbortController();
+  const query = {
+    search: at("sentence-search").value,
+    retired: at("sentence-retired").checked,
+    start: String(shown.start),
+  };
+  try {
+    latest = await request(`${path()}?${new URLSearchParams(query)}`, { signal: loading.signal });
+    shown.start = latest.start;
+    show("sentence-error");
+    draw();
+  } catch (error) {
+    if (error.name !== "AbortError") show("sentence-error", h("p", { class: "bad" }, capitalized(error.message)));
+  }
+}
+
+function goTo(start) {
+  Object.assign(shown, { start, edited: -1 });
+  return load();
+}
+
+async function change(fields, report) {
+  await send(path(), JSON.stringify(fields));
+  show("sentence-report", report);
+  await goTo(shown.start);
+}
+
+function edit(index) {
+  shown.edited = index;
+  draw();
+  at(index < 0 ? "sentence-search" : "sentence-text").focus();
+}
+
+function editor({ index, text, recordings }) {
+  const field = h("textarea", { id: "sentence-text", dir: "auto", rows: 2, "aria-label": "Corrected sentence" });
+  field.value = text;
+  const box = h("input", { id: "sentence-applies", type: "checkbox" });
+  const those = recordings === 1 ? "the recording that was" : `the ${count(recordings)} recordings that were`;
+  const save = () => {
+    const fields = { action: "correct", index, text: field.value, apply_to_recordings: box.checked };
+    return change(fields, "Corrected. The new wording is at the end of the list, and the old one is retired.");
+  };
+  return [
+    field,
+    recordings > 0 && [
+      h("div", { class: "field check" }, box, h("label", { for: box.id }, `Also correct ${those} already made`)),
+      hint("Do so if people said the right words in spite of the mistake."),
+    ],
+    buttonBar(
+      button("sentence-save", "Save", save),
+      button("sentence-keep", "Cancel", async () => edit(-1), { kind: "plain" }),
+    ),
+  ];
+}
+
+function buttons({ index, text, is_retired: isRetired }) {
+  const small = (name, act) => button(`${name}-${index}`, name, act, { kind: "plain", label: `${name}: ${text}` });
+  if (isRetired) return small("Restore", () => change({ action: "restore", index }, "People get this sentence again."));
+  const retired = "Retired. Nobody gets this sentence any more, and its recordings stay.";
+  return inlineRow(
+    small("Correct", async () => edit(index)),
+    small("Retire", () => change({ action: "retire", index }, retired)),
+  );
+}
+
+function draw() {
+  const { sentences, start, matches, offered, retired, page_size: pageSize } = latest;
+  show("sentence-counts", `${count(offered)} in use, ${count(retired)} retired`);
+  const isEdited = (each) => each.index === shown.edited;
+  const columns = [
+    ["Sentence", (each) => (isEdited(each) ? editor(each) : h("div", { dir: "auto" }, each.text))],
+    ["Recordings", (each) => count(each.recordings), "number"],
+    ["Actions", (each) => !isEdited(each) && buttons(each)],
+  ];
+  const end = start + sentences.length;
+  const turn = (name, first) => button(`sentences-${name}`, name, () => goTo(first), { kind: "plain" });
+  const pager = [
+    start > 0 && turn("Previous", start - pageSize),
+    h("span", { class: "quiet" }, `${count(start + 1)} to ${count(end)} of ${count(matches)}`),
+    end < matches && turn("Next", end),
+  ];
+  update("sentence-list", [latest, shown.edited], () => [
+    matches > 0 ? table("Sentences", columns, sentences) : hint("No sentence matches."),
+    matches > pageSize && h("p", { class: "row pager" }, pager),
+  ]);
+}
+
+let searching;
+at("sentence-filter").addEventListener("input", () => {
+  clearTimeout(searching);
+  show("sentence-report");
+  searching = setTimeout(() => goTo(0), SEARCH_DELAY_MS);
+});
+
+startOnSubmit(form, (action, files) => {
+  action.number = shown.number;
+  return !action.typed && files.length === 0 && "type a sentence or choose a file first";
+});
+
+/** Draw the sentences of the collection that a `page` describes, if it has any that the user may change. */
+export function showSentences(page, task) {
+  at("job-sentences").hidden = !page.sentence_changes;
+  if (!page.sentence_changes) return;
+  if (page.number !== shown.number) {
+    shown = { number: page.number, start: 0, edited: -1, version: "" };
+    isAdding = false;
+    at("sentence-search").value = "";
+    at("sentence-retired").checked = false;
+    form.reset();
+    for (const id of ["sentence-counts", "sentence-report"]) show(id);
+    update("sentence-list", null, () => hint("Loading …"));
+  }
+  const version = `${page.sentence_changes} ${page.items}`;
+  // New counts wait while a correction is being typed, which drawing would erase.
+  if (version !== shown.version && shown.edited < 0) {
+    shown.version = version;
+    load();
+  }
+  if (task?.state === "done" && isAdding) form.reset();
+  isAdding = task?.state === "running";
+  showFormTask(form, `sentences-${page.number}`, task);
+  const added = task?.state === "done" && task.result.added;
+  update("sentences-added", task, () => [
+    added !== false && paragraph(`${count(added)} new ${added === 1 ? "sentence was" : "sentences were"} added.`),
+    added !== false && notes("sentences", task),
+  ]);
+}

@@ -1,0 +1,84 @@
+"""What the dashboard does about its tasks by itself, whether or not the page is open."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from hydra_node.client.client import Client
+from hydra_node.daemon.activity import TrainerState
+from hydra_node.dashboard.actions import ExportModel, StartVolunteer
+from hydra_node.dashboard.copies import withdrawal_mark
+from hydra_node.dashboard.group import own_trainer_state
+from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState
+from hydra_node.dashboard.training import is_trained
+from hydra_node.dashboard.view import ChainWatcher
+from hydra_node.errors import HydraError
+from hydra_node.roles.sponsor import escrow
+
+TASK_CHECK_SECONDS = 2.0
+
+_log = logging.getLogger(__name__)
+
+
+async def keep_tasks_going(
+    runner: TaskRunner, watcher: ChainWatcher, client: Client, until: Callable[[], bool]
+) -> None:
+    """Resume interrupted tasks, undo canceled ones, delete withdrawn items, and export the jobs that have trained."""
+    # If the page has lent this computer, a restart must not leave a job waiting for it all night.
+    lending = SavedTask(runner.folder / StartVolunteer().task_name)
+    if lending.is_done:
+        runner.start(StartVolunteer())
+    while not until():
+        try:
+            runner.resume_interrupted()
+            await asyncio.to_thread(_expire_withdrawn, runner, watcher)
+            await asyncio.to_thread(_finish_cancellations, runner, client)
+            if lending.is_done and await asyncio.to_thread(own_trainer_state, client) is TrainerState.STOPPED:
+                runner.delete(lending)  # since its owner has ended that
+            for export in await asyncio.to_thread(_due_exports, runner, watcher):
+                runner.start(export)
+        except (HydraError, OSError) as error:
+            _log.warning("the dashboard's tasks are delayed: %s", error)
+        await asyncio.sleep(TASK_CHECK_SECONDS)
+
+
+def _expire_withdrawn(runner: TaskRunner, watcher: ChainWatcher) -> None:
+    """Delete each copy of a campaign's items from which somebody has withdrawn since its task began."""
+    for task, action, status in runner.tasks().values():
+        if action.copied_campaigns and status.state is not TaskState.FAILED:
+            with watcher.snapshot(overview=True) as view:
+                marks = {number: withdrawal_mark(view, number) for number in action.copied_campaigns}
+            if marks != action.withdrawals:
+                runner.discard(task, action, "somebody has withdrawn data since you asked for this, so do it again")
+
+
+def _finish_cancellations(runner: TaskRunner, client: Client) -> None:
+    """Cancel the job or campaign that a canceled task has opened. See `TaskRunner.cancel`."""
+    for task, action, status in runner.tasks().values():
+        if not task.is_canceled or (status.state is TaskState.RUNNING and not status.opened):
+            continue
+        try:
+            if status.opened:
+                runner.stop_worker(task)
+                escrow.cancel(Client(client.config).session, status.opened)  # requests use `client` meanwhile
+        except HydraError as error:
+            runner.discard(task, action, f"it has started all the same, so end it on its own page: {error}")
+        else:
+            runner.delete(task)
+            runner.delete(SavedTask(runner.folder / ExportModel(number=status.opened).task_name))
+
+
+def _due_exports(runner: TaskRunner, watcher: ChainWatcher) -> list[ExportModel]:
+    """Return the exports to start: the first when training is over, and another when the job's audit is final."""
+    due = []
+    for _, action, status in runner.tasks().values():
+        if not isinstance(action, ExportModel) or status.state is TaskState.RUNNING:
+            continue
+        is_waiting = status.state is TaskState.WAITING
+        if not is_waiting and (action.has_job_ended or status.result.get("is_final")):
+            continue
+        with watcher.snapshot(overview=True) as view:
+            job = view.projection.jobs.get(action.number)
+            if job and (job.ended_at or (is_waiting and is_trained(view, action.number))):
+                due.append(ExportModel(number=action.number, has_job_ended=bool(job.ended_at)))
+    return due
