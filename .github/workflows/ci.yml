@@ -26,6 +26,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          fetch-depth: 0 # tests run the code of earlier releases
       - name: Run the gate, the demo and the smoke tests
         run: .ci/run
       - uses: actions/upload-artifact@v4

@@ -12,7 +12,7 @@ from typing import Annotated, Any, NamedTuple, Protocol
 import msgspec
 from msgspec import Meta
 
-from hydra_node.datasets import items
+from hydra_node.datasets import items, sealed
 from hydra_node.datasets.columns import Column, check_columns, to_node
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.datasets.lineage import DataTerms, Lineage, RowOrigin, RowSpan
@@ -256,7 +256,11 @@ def load_entry(client: ContentSource, columns: Sequence[Column], entry: Manifest
         MalformedManifestError: The entry is inconsistent with its payload.
         MalformedSubmissionError: The payload is invalid.
     """
-    payload = items.unpack(client.cat(entry.payload, items.MAX_PAYLOAD_BYTES))
+    data = client.cat(entry.payload, items.MAX_PAYLOAD_BYTES)
+    if sealed.is_sealed(data):
+        remedy = "save the dataset with `hydra-node dataset pull`, and use those files"
+        raise MalformedManifestError(f"Hydra 0.5 has sealed submission {entry.submission}", remedy=remedy)
+    payload = items.unpack(data)
     if entry.accepted and entry.accepted[-1] >= len(payload):
         raise MalformedManifestError(
             f"submission {entry.submission} has no item {entry.accepted[-1]}", expected=f"0..{len(payload) - 1}"

@@ -70,7 +70,7 @@ def max_bytes(column: Column) -> int:
             return _SIDES.size + side * side * math.prod(channels)
         case "audio", (samples,) if samples <= audio.MAX_SAMPLES:
             return _SAMPLE_BYTES * samples
-        case "text" | "category" | "messages", (limit,):
+        case "text" | "category" | "messages" | "words" | "categories" | "tags", (limit,):
             return limit
     raise InvalidDataError(f"column {column.name[:80]!r}: a campaign cannot collect {column.kind} of this shape")
 
@@ -95,7 +95,7 @@ def encode(column: Column, value: Any) -> bytes:
             if value not in column.indices:
                 raise ValueError(f"{value[:60]!r} is not one of {abbreviate(column.names)}")
             return str.encode(value)
-    cell = _encode_string(column, value) if column.kind in ("text", "category") else _encode_messages(column, value)
+    cell = _encode_string(column, value) if column.kind in ("text", "category") else _encode_list(column, value)
     if len(cell) > column.shape[0]:
         what = repr(value[:60]) if column.kind == "category" else "the text"
         raise TooLongError(
@@ -125,7 +125,7 @@ def parse(column: Column, cell: bytes) -> Any:
     # Parsed JSON takes many times its size in memory.
     if len(cell) > column.shape[0]:
         raise ValueError("the list is too long")
-    return msgspec.json.decode(_bounded(cell), type=list[ChatMessage])
+    return msgspec.json.decode(_bounded(cell), type=list[ChatMessage] if column.kind == "messages" else list[str])
 
 
 def _encode_number(column: Column, number: float) -> bytes:
@@ -183,6 +183,14 @@ def _encode_string(column: Column, text: str) -> bytes:
 def _is_plain_name(name: str) -> bool:
     portable = unicode.mask_new_characters(name)
     return bool(name) and not _CONTROL.search(name) and portable == unicode.normalize("NFC", portable.strip())
+
+
+def _encode_list(column: Column, entries: Sequence[Any]) -> bytes:
+    if column.kind == "messages":
+        return _encode_messages(column, entries)
+    if column.kind != "words" and (unknown := [each for each in entries if each not in column.indices]):
+        raise ValueError(f"{unknown[0][:60]!r} is not one of {abbreviate(column.names)}")
+    return msgspec.json.encode(entries)
 
 
 def _encode_messages(column: Column, messages: Sequence[Any]) -> bytes:

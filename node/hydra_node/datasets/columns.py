@@ -3,7 +3,7 @@
 import math
 from collections.abc import Sequence
 from functools import cached_property
-from typing import Any, Literal, NotRequired, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict, get_args
 
 import msgspec
 
@@ -17,7 +17,10 @@ MISSING_GROUP = "(missing)"
 """The name of the group of rows that have no value in a column."""
 
 LabelKind = Literal["category", "number"]
-Kind = Literal["text", "messages", "image", "audio", "array", "tokens", LabelKind]
+ListKind = Literal["words", "categories", "tags"]
+"""The kinds of columns that only datasets of Hydra 0.5 have. They can be exported, but not collected or trained on."""
+LIST_KINDS = get_args(ListKind)
+Kind = Literal["text", "messages", "image", "audio", "array", "tokens", LabelKind, ListKind]
 Role = Literal["input", "label", "prompt", "completion", "system", "tools", "unused"]
 """How training uses a column. `system` and `tools` are a conversation's system prompt and JSON list of tool schemas."""
 
@@ -26,7 +29,8 @@ Row = dict[str, Any]
 
 text: `str`; messages: `list[Message]`; image: the encoded file as `bytes`; number: `float`;
 category: an index into `names`; array: a read-only ndarray; tokens: a read-only 1-D int32 ndarray of any length;
-audio: a clip, which is a read-only 1-D int16 ndarray of up to 30 seconds at 16 kHz (see `audio`).
+audio: a clip, which is a read-only 1-D int16 ndarray of up to 30 seconds at 16 kHz (see `audio`);
+words: `list[str]`; categories: a list of indices into `names`; tags: a list with such an index for each word.
 """
 
 

@@ -1,7 +1,7 @@
 """Encode and decode the *shards* of a dataset, small Parquet files with one compressed, plain-encoded page per column.
 
 Numbers are float64 (NaN if missing), categories int32 (-1 if missing), arrays, tokens and clips little-endian bytes,
-and messages JSON. Without nesting or dictionaries, the page headers bound the decoded size of an untrusted shard.
+other lists JSON. Without nesting or dictionaries, the page headers bound the decoded size of an untrusted shard.
 """
 
 import io
@@ -42,7 +42,7 @@ def to_cell(column: Column, value: Any) -> Any:
     match column.kind:
         case "text":
             return value.encode()
-        case "messages":
+        case "messages" | "words" | "categories" | "tags":
             return msgspec.json.encode(value)
         case "tokens" | "audio":
             return np.asarray(value, _ELEMENTS[column.kind]).tobytes()
@@ -158,4 +158,15 @@ def _from_cell(column: Column, cell: Any) -> Any:
         return np.frombuffer(cell, column.dtype).reshape(column.shape)
     if column.kind in _ELEMENTS:
         return audio.from_bytes(cell) if column.kind == "audio" else np.frombuffer(cell, "<i4")
-    return cell.decode() if column.kind == "text" else msgspec.json.decode(cell, type=list[ChatMessage])
+    return cell.decode() if column.kind == "text" else _from_json(column, cell)
+
+
+def _from_json(column: Column, cell: bytes) -> list[Any]:
+    if column.kind == "messages":
+        return msgspec.json.decode(cell, type=list[ChatMessage])
+    if column.kind == "words":
+        return msgspec.json.decode(cell, type=list[str])
+    indices = msgspec.json.decode(cell, type=list[int])
+    if not all(0 <= index < len(column.names) for index in indices):
+        raise ValueError(f"column {column.name!r} refers to a category that it does not have")
+    return indices

@@ -28,8 +28,8 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import images, items
 from hydra_node.datasets.campaign_manifest import ContentSource, Manifest, fetch_node, load_entry, load_reference
-from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node, with_role
-from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
+from hydra_node.datasets.columns import LIST_KINDS, MAX_ROW_BYTES, Column, Row, check_columns, to_node, with_role
+from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError, unsupported_task_error
 from hydra_node.datasets.lineage import DataTerms, Lineage
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
@@ -113,9 +113,15 @@ class DatasetReader(ABC):
 
         A column to which contributors added very many categories loses the rarest of them. Otherwise one contributor
         could make a network arbitrarily wide.
+
+        Raises:
+            InvalidDataError: The dataset has several labels in a row, or tagged words, which only Hydra 0.5 trained on.
         """
         limits = self.high_cardinality_columns()
         used = [column for column in self.columns if column.role != "unused"]
+        if any(column.kind in LIST_KINDS for column in used):
+            remedy = "save it with `hydra-node dataset pull`, and make one label or one text of each list"
+            raise unsupported_task_error("several labels in a row, or a tag for each word", remedy)
         return tuple(msgspec.structs.replace(column, names=column.names[: limits.get(column.name)]) for column in used)
 
     def contributors(self) -> Iterator[str]:
@@ -379,6 +385,8 @@ class CampaignDataset(DatasetReader):
         match column.kind:
             case "category":
                 return column.indices[value]
+            case "categories" | "tags":
+                return [column.indices[name] for name in value]
             case "image":
                 return images.encode(value)
         return value

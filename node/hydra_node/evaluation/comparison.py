@@ -16,6 +16,7 @@ from hydra_node.evaluation.predictions import KnownRecipe, metric_of, predict
 from hydra_node.evaluation.results import MIN_ROWS, Outcome
 from hydra_node.events import with_progress
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.exported.inferred_recipe import infer_recipe
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, decode_recipe
 
@@ -83,15 +84,15 @@ def evaluate_on_test_set(
 
 def _read_recipe(contender: Contender) -> KnownRecipe:
     file = contender.folder / RECIPE_FILE
-    if not file.is_file():
+    recipe = decode_recipe(file.read_bytes()) if file.is_file() else infer_recipe(contender.folder)
+    if recipe is None:
         raise UnsupportedModelError(
             f"{contender.folder} has no {RECIPE_FILE}"
             if contender.folder.is_dir()
             else f"{contender.folder} is not a folder",
-            expected="a job's number, or a folder that this version of Hydra has exported",
+            expected="a job's number, or a folder that Hydra has exported",
             remedy="check the name",
         )
-    recipe = decode_recipe(file.read_bytes())
     if isinstance(recipe, ModuleRecipe) or not recipe.columns:
         raise UnsupportedModelError(
             f"only its sponsor's own code can run the model of {contender.name} on a file",

@@ -6,7 +6,7 @@ from itertools import islice
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME
-from hydra_node.datasets.columns import with_role
+from hydra_node.datasets.columns import LIST_KINDS, with_role
 from hydra_node.datasets.exporting import licenses
 from hydra_node.datasets.lineage import GROUP_ONLY, DataTerms, describe_license
 from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
@@ -75,6 +75,8 @@ def _tasks(data: DatasetReader) -> list[str]:
         return ["automatic-speech-recognition"]
     if not labels:
         return ["text-generation"]
+    if labels[0].kind in LIST_KINDS:
+        return ["token-classification" if labels[0].kind == "tags" else "text-classification"]
     modality = next((kind for kind in ("image", "text") if kind in kinds), "tabular")
     task = f"{modality}-classification" if labels[0].kind == "category" else f"{modality}-regression"
     return [] if task == "image-regression" else [task]

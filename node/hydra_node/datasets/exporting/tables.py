@@ -22,6 +22,9 @@ _EXPORT_TYPES = {
     "number": pa.float64(),
     "category": pa.int64(),
     "tokens": pa.list_(pa.int32()),
+    "words": pa.list_(pa.string()),
+    "categories": pa.list_(pa.int64()),
+    "tags": pa.list_(pa.int64()),
 }
 
 
@@ -52,9 +55,7 @@ def write_rows(
     as_text = {*as_text, *data.high_cardinality_columns()}
     spelled_out = {column.name: pa.array(column.names, pa.string()) for column in own if column.name in as_text}
     columns = [Column(column.name, "text") if column.name in as_text else column for column in own]
-    declared: dict[str, Any] = {
-        each.name: {"_type": "ClassLabel", "names": each.names} for each in columns if each.names
-    }
+    declared: dict[str, Any] = {each.name: _class_feature(each) for each in columns if each.names}
     declared |= {column.name: {"_type": "Image"} for column in own if column.kind == "image"}
     recorded = [column.name for column in own if column.kind == "audio"]
     declared |= {name: {"_type": "Audio", "sampling_rate": audio.SAMPLE_RATE} for name in recorded}
@@ -73,6 +74,11 @@ def write_rows(
                 cells[name] = [None if each is None else dates.to_datetime(each) for each in cells[name]]
             cells |= {name: column.take(pa.array(batch, pa.int64())) for name, column in added.items()}
             writer.write_table(pa.table(cells, schema=schema))
+
+
+def _class_feature(column: Column) -> dict[str, Any]:
+    feature = {"_type": "ClassLabel", "names": column.names}
+    return feature if column.kind == "category" else {"_type": "Sequence", "feature": feature}
 
 
 def _export_type(data: DatasetReader, column: Column) -> Any:

@@ -17,6 +17,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import Table, open_table
+from hydra_node.datasets.sealed import UnsealingSource
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.events import Busy, Listener, Notice, Topic
 from hydra_node.ipfs.atomic_files import atomic_create
@@ -108,7 +109,7 @@ def export(session: Session, dataset: str, path: Path) -> int:
     cid = Cid.parse(dataset)
 
     def write(ipfs: IpfsClient) -> int:
-        data = open_dataset(ipfs, cid)
+        data = open_dataset(UnsealingSource(ipfs, session.node_folder), cid)
         session.report(Busy("waiting for the download"))
         ipfs.pin(cid, timeout=PULL_TIMEOUT)
         session.report(Busy(f"writing {path.name}"))
