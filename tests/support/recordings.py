@@ -25,3 +25,10 @@ def recording(samples, container="wav", codec="pcm_s16le", *, rate=16_000, chann
             frame.pts = 0
             output.mux([*track.encode(frame), *track.encode(None)])
         return file.read_bytes()
+
+
+def speak(number):
+    """Return two seconds of a voice's pitch and rhythm, which differ from those of any other number."""
+    random = np.random.default_rng(number)
+    syllables = [np.resize(random.normal(0, 2500, random.integers(70, 170)), 3200) * np.hanning(3200) for _ in range(8)]
+    return (np.concatenate([np.zeros(3200), *syllables, np.zeros(3200)]) + random.normal(0, 9, 32_000)).astype(np.int16)

@@ -5,7 +5,6 @@ import hashlib
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -31,7 +30,7 @@ from hydra_node.events import Busy
 from hydra_node.gateway.pay.ledger import BrowserLedger
 from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.translation import Translation
-from hydra_node.hosting import cancellation, operator_api, reach
+from hydra_node.hosting import cancellation, migration, operator_api, reach
 from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions, restore_backup, write_backup
 from hydra_node.hosting.members import HostInvitation, HostService, MemberBook
 from hydra_node.hosting.operator_api import HostState
@@ -55,8 +54,6 @@ DEFAULT_PLACES = 50
 MAX_PLACES = 10_000
 MAX_INVITATION_NAME = 60
 START_SECONDS = 600.0
-_FILLED = ".filled"
-"""An empty file among the collections, which says that no campaign's data is only in block stores and databases."""
 _PAUSE_WORDING = "the chain's clock stands still until the validator can work again"
 _FULL_DISK_WORDING = "the disk is full, so nothing new is taken and the clock stands still; free some space"
 _AFTER_A_MOVE = (
@@ -217,6 +214,7 @@ class HostedNetwork:
                 self._translate_page(words)
             if not folder.exists():
                 Identity.load_or_create(folder.key_file)
+            migration.migrate(folder, session.report)
             state = self._start_process()
             if wanted.at_boot:
                 self._start_at_boot()
@@ -504,27 +502,10 @@ class HostedNetwork:
             self._session.note(f"warning: copies of withdrawn items may remain until the next start: {error}")
 
     def _prepare_collections(self) -> None:
-        """Mend the owner's review database, and give a collection to each campaign from before there were any.
-
-        Until that has succeeded for a campaign, its data stays where it was, and the next start tries again.
-        """
-        from hydra_node.roles.sponsor.campaigns.follow import fill_collection
+        """Mend the owner's review database."""
         from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 
-        session, history = self._session, self._chain().history
-        ReviewLedger.of(session.config.home, self._chain()).discard_if_damaged()
-        done = self._folder.collections.path / _FILLED
-        if done.exists():
-            return
-        failures = 0
-        for campaign in dict.fromkeys(history.job_ids(events.Committed)):
-            try:
-                session.run(partial(fill_collection, session, number=campaign))
-            except HydraError as error:
-                session.note(f"warning: the collection of campaign {campaign} may be incomplete: {error}")
-                failures += 1
-        if not failures:
-            write_private(private_directory(done.parent) / done.name, b"")
+        ReviewLedger.of(self._session.config.home, self._chain()).discard_if_damaged()
 
     def _translate_page(self, translation: Translation) -> None:
         file = self._folder.translation_file

@@ -163,9 +163,7 @@ class Session:
         """The file of the key without a password that signs on a hosted network, or None if a wallet signs."""
         if self.host_key is None:
             return None
-        file = self.member_keys(self.host_key).path(self.wallet_name)
-        # Release 0.5 derived a member's account from the wallet, and pay that it has earned there stays claimable.
-        return None if self.only_to_withdraw and not file.exists() else file
+        return self.member_keys(self.host_key).path(self.wallet_name)
 
     @property
     def needs_password(self) -> bool:

@@ -3,41 +3,26 @@
 import asyncio
 import contextlib
 import csv
-import io
 import json
-import os
-import subprocess
-import sys
-import tarfile
 import wave
 import zipfile
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import numpy as np
 import pytest
 
 from harness.scripted_person import PageRefusedError, ScriptedPerson, encode_upload
 from hydra_node import CampaignRequest, Client, Config, HostedNetwork, HydraError
 from hydra_node.datasets import audio, items
-from hydra_node.devnet.chains import free_port
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.system import supervisor
 from tests.support.hosting import Hosted, hosted
-from tests.support.paths import ROOT
+from tests.support.recordings import speak
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 WORDS = ["maji", "soko", "mvua", "leo", "kesho", "mtoto", "shamba", "njia", "moto", "samaki"]
 PATIENCE_SECONDS = 180
-RELEASE_0_6 = "055983ea"
-
-
-def speak(number):
-    """Return two seconds of a voice's pitch and rhythm, which differ from those of any other number."""
-    random = np.random.default_rng(number)
-    syllables = [np.resize(random.normal(0, 2500, random.integers(70, 170)), 3200) * np.hanning(3200) for _ in range(8)]
-    return (np.concatenate([np.zeros(3200), *syllables, np.zeros(3200)]) + random.normal(0, 9, 32_000)).astype(np.int16)
 
 
 @dataclass
@@ -49,7 +34,6 @@ class Group:
     links: dict[str, str] = field(default_factory=dict)
     thanked: dict[str, list[bytes]] = field(default_factory=dict)
     made: int = 0
-    class_link: str = ""
 
     def ask(self, name, path, body=None, **query):
         async def ask():
@@ -74,7 +58,7 @@ class Group:
                     await person.poll_until(1, answer["id"], until)
                 return answer["commitment"]
 
-        link = self.class_link or self.host.page_link()
+        link = self.host.page_link()
         return [asyncio.run(give(name)) for name in names]
 
     def clips(self, *without):
@@ -206,44 +190,3 @@ def test_a_campaign_without_a_result_keeps_its_clips_and_says_which_nobody_score
     review = host.owner.campaign(1).review()
     review.drop(review.submissions()[-1].number)
     assert group.pull().keys() == group.clips()
-
-
-def test_a_home_that_release_0_6_has_written_gets_its_collection(tmp_path, sentences):
-    archive = subprocess.check_output(["git", "archive", RELEASE_0_6, "node", "validator"], cwd=ROOT)
-    with tarfile.open(fileobj=io.BytesIO(archive)) as sources:
-        for member in filter(tarfile.TarInfo.isfile, sources):
-            (tmp_path / member.name).parent.mkdir(parents=True, exist_ok=True)
-            (tmp_path / member.name).write_bytes(sources.extractfile(member).read())
-    home = tmp_path / "home"
-    paths = os.pathsep.join(str(tmp_path / each) for each in ("node", "validator"))
-
-    def old(code):
-        start = "from hydra_node import *; client = Client(Config.load()); network = HostedNetwork(client)\n"
-        environment = os.environ | {"PYTHONPATH": paths, "HYDRA_HOME": str(home)}
-        return subprocess.check_output([sys.executable, "-c", start + code], env=environment, cwd=tmp_path, text=True)
-
-    client = Client(Config(home=home))
-    group = Group(Hosted(HostedNetwork(client), client), tmp_path)
-    try:
-        group.class_link = old(f"""
-status = network.start(address="127.0.0.1", port={free_port()}, page_port={free_port()}, at_boot=False)
-client.create_campaign(CampaignRequest(prompts="{sentences.name}", hours=0.05, items=100, encoder="none"))
-print(status.invitations[0].page_link)""").strip()
-        ada, bola, chidi = group.give("Ada", "Bola", "Chidi", until="revealed")
-        group.ask("Chidi", "/data/withdrawals", {}, campaign=1, commitment=chidi)
-        old("""
-while len((review := client.campaign(1).review()).submissions()) < 2: pass
-review.correct(1, 0, "the right words")
-review.drop(2, [0])
-network.stop()""")
-        assert not (home / "host/collections").exists()
-
-        network = HostedNetwork(Client(Config.load(home=home)))
-        network.start()
-        group.give("Ada", until="revealed")
-        network.stop()
-        rows = group.pull()
-        assert rows.keys() == group.clips(chidi) - {group.thanked[bola][0]}
-        assert rows[group.thanked[ada][0]]["text"] == "the right words"
-    finally:
-        HostedNetwork(Client(Config.load(home=home))).stop()

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from hydra_node.collection.folder import Collections
+from hydra_node.errors import HydraError
 from hydra_node.p2p.identity import Identity
 from hydra_node.session.session import Session
 from hydra_node.system import supervisor
@@ -10,6 +11,8 @@ from hydra_node.system import supervisor
 HOST_FOLDER = "host"
 """The folder of a Hydra home that holds the network which it hosts."""
 KEY_FILE, PROCESS_FILE = "host.key", "run/process.json"
+MIGRATED_FILE = "migration/chain.json"
+"""The file of a host's folder that shows that this release has read the chain; see `hosting.migration`."""
 
 
 def own_collections(home: Path, host_key: bytes | None) -> Collections | None:
@@ -19,10 +22,23 @@ def own_collections(home: Path, host_key: bytes | None) -> Collections | None:
     return Collections(home / HOST_FOLDER) if is_own else None
 
 
+def awaits_migration(host_folder: Path) -> bool:
+    """Return whether a host's folder has the network of an earlier release, whose campaigns have no collections yet."""
+    has_network = (host_folder / "chain").exists() and (host_folder / "deployment.json").exists()
+    return has_network and not (host_folder / MIGRATED_FILE).exists()
+
+
 def readable_collections(session: Session) -> Collections | None:
     """Return the collections that `campaign:N` names: those in the home, unless it uses another network."""
     home = session.config.home
     return own_collections(home, session.host_key) if session.has_network else Collections(home / HOST_FOLDER)
+
+
+def require_migrated(collections: Collections | None) -> None:
+    """Raise HydraError if a host's `collections` do not know yet what was given and withdrawn in an earlier release."""
+    if collections and awaits_migration(collections.path.parent):
+        what = "an earlier release of Hydra has collected this data, and its network has not been upgraded yet"
+        raise HydraError(what, remedy="run once: hydra-node host start")
 
 
 def is_own_host_down(session: Session) -> bool:

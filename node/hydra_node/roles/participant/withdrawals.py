@@ -22,6 +22,7 @@ from hydra_node.datasets.lineage import Lineage, RowOrigin
 from hydra_node.events import Listener, Notice
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.roles.participant.own_host import require_migrated
 from hydra_node.system.terminal import pluralize
 
 
@@ -80,6 +81,7 @@ def _uploads_of(lineage: Lineage, collections: Collections | None) -> dict[RowOr
     """Return the upload of each submission in a lineage that one of the `collections` holds."""
     if collections is None or not lineage.origins:
         return {}
+    require_migrated(collections)
     states = {(each.terms.network, each.terms.campaign): each.state for each in collections.all()}
     known = ((each, states.get((each.network, each.campaign))) for each in lineage.origins)
     return {each: upload for each, state in known if state and (upload := state.with_submission(each.submission))}

@@ -1,7 +1,6 @@
 """A hosted network's key needs no password, is private, and has nothing to do with any other key."""
 
 import sys
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -66,10 +65,3 @@ def test_a_damaged_key_is_never_replaced(tmp_path: Path) -> None:
 def test_a_name_cannot_leave_the_folder(tmp_path: Path) -> None:
     with pytest.raises(HydraError, match="not a valid wallet name"):
         joined(BOB, tmp_path, "../me")
-
-
-def test_a_withdrawal_from_a_host_of_release_0_5_signs_with_the_account_of_the_wallet(tmp_path: Path) -> None:
-    wallet = WalletStore(tmp_path / "keystore", kdf=Kdf.LIGHT).new("me", "secret")
-    withdrawal = replace(session_at(BOB, tmp_path, password="secret"), only_to_withdraw=True)
-    assert withdrawal.unlock() == wallet and withdrawal.address == wallet.for_host(BOB).address
-    assert joined(EVE, tmp_path).address == replace(session_at(EVE, tmp_path), only_to_withdraw=True).address

@@ -14,7 +14,7 @@ from hydra_node.datasets.importing import dataset_cid
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.roles.participant.datasets import current_dataset
 from hydra_node.roles.participant.listing import require_job
-from hydra_node.roles.participant.own_host import is_own_host_down, readable_collections
+from hydra_node.roles.participant.own_host import is_own_host_down, readable_collections, require_migrated
 from hydra_node.roles.sponsor.campaigns.follow import resume, snapshot
 from hydra_node.roles.sponsor.campaigns.snapshots import CampaignFailedError, read_collection
 from hydra_node.session.session import Session
@@ -85,6 +85,7 @@ def look_up(session: Session, source: Source) -> str:
     if number is None:
         return _name_of(source)
     collections = readable_collections(session)
+    require_migrated(collections)
     collection = collections and collections.get(number)
     if not collection:
         return _ask_network(session, number)

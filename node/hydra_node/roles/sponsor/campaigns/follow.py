@@ -93,17 +93,6 @@ async def keep_review_current(client: ChainClient, host: Host, campaign: int, co
     await intake.repeat_update(update, is_over=lambda: lifecycle.job_state(client.history, campaign).ended_at)
 
 
-async def fill_collection(session: Session, report: Listener, number: int) -> None:
-    """On a host, put all that its nodes and its review know of a campaign into the campaign's collection."""
-    client = session.signer
-    collections = ReviewLedger.of(session.config.home, client).collections
-    assert collections is not None
-    async with WalletNode(session).guest(client) as host:
-        policy = await asyncio.to_thread(download_policy, host.ipfs, *policy_source(client.history, number))
-        await asyncio.to_thread(intake.open_collection, collections, client, host.ipfs, number, policy)
-        await _receive(client, host, number, session.config, report)
-
-
 def review(session: Session, number: int) -> Review:
     """Download and screen what a campaign has received so far, and return its sponsor's `Review` of that.
 

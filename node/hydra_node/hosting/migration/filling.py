@@ -1,0 +1,200 @@
+"""Make the collection of a campaign of an earlier release.
+
+Each step adds only what the collection lacks. It can therefore be repeated, also after the host has gone on, and never
+replaces a later decision.
+"""
+
+import contextlib
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import compress
+
+import msgspec
+
+from hydra_node.collection.entries import Arrived, Assessed, Decided, Entry, Submitted, Terms, UploadWithdrawn, Voted
+from hydra_node.collection.folder import Collection
+from hydra_node.collection.state import CollectionState
+from hydra_node.datasets import items, sealed
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.errors import MalformedSubmissionError
+from hydra_node.datasets.lineage import Lineage
+from hydra_node.errors import HydraError
+from hydra_node.events import Busy, Listener
+from hydra_node.hosting.folder import HostFolder
+from hydra_node.hosting.migration.campaigns import OldCampaign, OldUpload
+from hydra_node.hosting.migration.old_files import OldBlocks, node_folders
+from hydra_node.hosting.migration.reviews import OldReview, read_review
+from hydra_node.ipfs.ipld import large_nodes, unixfs
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, PostedPrompts
+from hydra_node.protocol.campaigns.scores import Scores
+from hydra_node.roles.participant.withdrawals import withdrawn_from
+from hydra_node.system.terminal import pluralize
+
+_PROGRESS_EVERY = 20
+
+
+class _Policy(msgspec.Struct, frozen=True, kw_only=True):
+    """What a collection needs of a policy. This release's validators would refuse some policies of 0.5."""
+
+    title: str
+    columns: tuple[Column, ...]
+    license: str
+    consent: str
+    languages: tuple[str, ...] = ()
+    reference: str = ""
+    reference_lineage: Lineage = Lineage()
+    prompts: PostedPrompts | None = None
+
+
+def fill_collection(folder: HostFolder, campaign: OldCampaign, report: Listener) -> list[str]:
+    """Put all that a host's home has of a campaign into its collection, and return what could not be read, in words.
+
+    Raises:
+        HydraError: The campaign's policy cannot be read, so it has no collection.
+    """
+    blocks = OldBlocks(node_folders(folder))
+    policy = _read_policy(blocks, campaign.policy)
+    collection = folder.collections.create(_terms(campaign, policy))
+    if campaign.is_closed and not collection.uploads():
+        collection.close()
+    review = read_review(folder, campaign)
+    filling = _Filling(folder, collection, campaign, policy, blocks, review)
+    problems = list(review.problems)
+    for part, add in {"examples": filling.add_examples, "final scores": filling.add_scores}.items():
+        try:
+            add()
+        except HydraError as error:
+            problems.append(f"its {part} cannot be read ({error.what})")
+
+    lost = []
+    for done, upload in enumerate(campaign.uploads):
+        if done % _PROGRESS_EVERY == 0:
+            report(Busy(f"copying campaign {campaign.number}: {done:,} of {len(campaign.uploads):,} submissions"))
+        try:
+            filling.add_upload(upload)
+        except HydraError as error:
+            if not review.is_rejected(upload.submission):  # a member can announce data that never existed
+                lost.append(error.what)
+    if lost:
+        problems.append(f"{pluralize(len(lost), 'submission')} cannot be read ({lost[0]})")
+    return problems
+
+
+def _read_policy(blocks: OldBlocks, cid: str) -> _Policy:
+    try:
+        return msgspec.json.decode(blocks.cat(Cid.parse(cid), MAX_POLICY_BYTES), type=_Policy)
+    except (HydraError, msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise HydraError(f"its description cannot be read ({error})") from error
+
+
+def _terms(campaign: OldCampaign, policy: _Policy) -> Terms:
+    return Terms(
+        campaign=campaign.number,
+        network=campaign.network,
+        sponsor=campaign.sponsor,
+        title=policy.title,
+        columns=policy.columns,
+        license=policy.license,
+        consent=policy.consent,
+        languages=policy.languages,
+        prompted=policy.prompts.columns if policy.prompts else (),
+    )
+
+
+@dataclass
+class _Filling:
+    folder: HostFolder
+    collection: Collection
+    campaign: OldCampaign
+    policy: _Policy
+    blocks: OldBlocks
+    review: OldReview
+
+    def add_examples(self) -> None:
+        reference, lineage = self.policy.reference, self.policy.reference_lineage
+        if reference and self.collection.state.examples is None:
+            withdrawn = withdrawn_from(self.folder.collections, lineage)
+            examples = compress(items.unpack(self._cat(reference)), lineage.rows_outside(withdrawn))
+            self.collection.add_examples(list(examples), lineage.without(withdrawn), reference)
+
+    def add_scores(self) -> None:
+        if self.campaign.scores:
+            try:
+                document = large_nodes.read(Cid.parse(self.campaign.scores), self.blocks.block).value
+                self.review.add_scores(self.campaign, Scores.read(document))
+            except HydraError:
+                if not any(each.paid_wei for each in self.review.assessed.values()):  # a review of 0.6 has them too
+                    raise
+
+    def add_upload(self, old: OldUpload) -> None:
+        upload = self.collection.state.with_commitment(old.contributor, old.commitment)
+        if old.withdrawn_at:
+            if upload is None:
+                self.collection.record(lambda state: self._withdrawal(old, max(state.uploads, default=0) + 1))
+            elif not upload.withdrawn:
+                self.collection.withdraw([upload.number])
+            return
+        if upload is None:
+            found, payload = self._read_items(old)
+            upload = self.collection.receive(found, old.contributor, payload, old.commitment, is_new=False)
+        number = upload.number
+        self.collection.record(lambda state: self._news(state, old, number))
+
+    def _read_items(self, old: OldUpload) -> tuple[Sequence[items.Item], str]:
+        """Return an upload's items, and the CID that they have when they are packed."""
+        data, payload = self._cat(old.payload), old.payload
+        if sealed.is_sealed(data):
+            data = sealed.unseal(data, Cid.parse(payload), self.blocks.nodes)
+            payload = str(unixfs.cid_of(data))
+        found = items.unpack(data)
+        if len(found) != old.items:
+            raise MalformedSubmissionError(f"{payload} has {len(found)} items instead of {old.items}")
+        return found, payload
+
+    def _news(self, state: CollectionState, old: OldUpload, number: int) -> list[Entry]:
+        upload = state.uploads[number]
+        if upload.withdrawn or upload.received.commitment != old.commitment.hex():
+            return []
+        entries = list(self.review.entries(old.submission, number))
+        if old.is_revealed:
+            entries.append(Submitted(upload=number, submission=old.submission, invitation=old.invitation))
+        is_paid = upload.assessed and upload.assessed.paid_wei
+        known = {Submitted: upload.submitted, Assessed: is_paid, Decided: upload.decided, Voted: upload.voted}
+        return [each for each in entries if not known[type(each)] and each != upload.assessed]
+
+    def _withdrawal(self, old: OldUpload, number: int) -> list[Entry]:
+        """Return the entries of an upload without items. The host erases whatever file they name from its stores."""
+        payload = old.payload if self._is_own_file(old) else str(unixfs.cid_of(old.commitment))
+        names = {"contributor": old.contributor, "payload": payload, "commitment": old.commitment.hex()}
+        return [
+            Arrived(upload=number, items=old.items, time=old.time, **names),
+            Submitted(upload=number, submission=old.submission, invitation=old.invitation),
+            UploadWithdrawn(upload=number, time=min(old.withdrawn_at, int(time.time()))),
+        ]
+
+    def _is_own_file(self, old: OldUpload) -> bool:
+        """Return whether a withdrawn upload's CID names its items, and nothing else. A member can reveal any CID."""
+        if old.payload in self.campaign.wanted_payloads or old.payload in self._sponsors_files:
+            return False
+        if old.is_relayed:  # the page has computed it
+            return True
+        with contextlib.suppress(HydraError):
+            data = self._cat(old.payload)
+            return sealed.is_sealed(data) or len(items.unpack(data)) == old.items
+        return False
+
+    @cached_property
+    def _sponsors_files(self) -> set[str]:
+        """The CIDs of the examples and the prompts of all campaigns, which are packed like an upload."""
+        files = set()
+        for cid in self.campaign.all_policies:
+            with contextlib.suppress(HydraError):  # that campaign's own turn reports it
+                policy = _read_policy(self.blocks, cid)
+                files |= {policy.reference, policy.prompts.cid if policy.prompts else ""}
+        return files
+
+    def _cat(self, cid: str) -> bytes:
+        return self.blocks.cat(Cid.parse(cid), items.MAX_PAYLOAD_BYTES)
