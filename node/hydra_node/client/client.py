@@ -313,8 +313,11 @@ class Client:
     def job(self, number: int) -> Job:
         """Return a handle for the training job with this number, whoever created it. Raises NoSuchJobError."""
         from hydra_node.client.jobs import Job
+        from hydra_node.roles.sponsor.jobs.kept_models import kept_instead_of_job
 
-        listing.require_job(self.session.reader, number, Kind.TRAINING)
+        require_type("number", number, int)
+        if kept_instead_of_job(self.session, number) is None:
+            listing.require_job(self.session.reader, number, Kind.TRAINING)
         return Job(self.session, number)
 
     def evaluate(

@@ -29,7 +29,8 @@ class Job(EscrowHandle["Job"]):
         If the request named no model and training has not matched the baseline, a cheap scikit-learn model, the export
         holds the baseline instead. This works as soon as a checkpoint is kept, and the card says if the job is not
         final yet. Validators keep a job for 30 days. In that time, another machine with the sponsor's wallet recomputes
-        the checkpoints and gets the same model, and anybody else gets the last checkpoint.
+        the checkpoints and gets the same model, and anybody else gets the last checkpoint. The owner of a hosted
+        network can export an ended job's best model at any time, even with the host stopped.
 
         Args:
             out: A folder to create, or a .safetensors file for the weights alone.
@@ -40,7 +41,11 @@ class Job(EscrowHandle["Job"]):
             HydraError: The best checkpoint is lost and cannot be recomputed, or the checkpoints cannot be scored.
         """
         from hydra_node.roles.sponsor.jobs.export import export_model
+        from hydra_node.roles.sponsor.jobs.keeping import export_kept
+        from hydra_node.roles.sponsor.jobs.kept_models import kept_instead_of_job
 
+        if kept := kept_instead_of_job(self._session, self.number):
+            return export_kept(self._session, kept, Path(out), step)
         return export_model(self._session, self.number, Path(out), step)
 
     def curve(self) -> ValidationCurve:

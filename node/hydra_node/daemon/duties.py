@@ -325,9 +325,11 @@ class DutyRunner:
         client = self._client
         host = self._host
         if duty.role is DutyRole.TRAINER:
-            await asyncio.to_thread(registration.release_ended, client)
-            await self._claim(duty.job)
-            await asyncio.to_thread(disk.discard_job, host.store, host.directory / "training", duty.job)
+            try:
+                await asyncio.to_thread(registration.release_ended, client)
+                await self._claim(duty.job)
+            finally:  # the samples may hold withdrawn items, so they do not wait for the pay
+                await asyncio.to_thread(disk.discard_job, host.store, host.directory / "training", duty.job)
         elif duty.role is DutyRole.CONTRIBUTOR:
             await asyncio.to_thread(settle_bonds, client, job_id=duty.job)
             await self._claim(duty.job)

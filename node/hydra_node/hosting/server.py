@@ -29,6 +29,7 @@ from hydra_node.errors import HydraError
 from hydra_node.gateway.people.store import PeopleStore
 from hydra_node.hosting import cancellation, forwarding, reach, services, sleep, treasury, upkeep
 from hydra_node.hosting.clock import TICK_SECONDS, PausingProducer, SavedTime
+from hydra_node.hosting.ended_jobs import EndedJobs
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.member_api import MAX_GAS, MemberApi, MemberBudget, Methods
@@ -198,6 +199,7 @@ class RunningHost:
         client = ChainClient(funds.rpc, deployment, state_dir=self._folder.run_folder)
         processes = [self._organizer_page.run(), *(each.run() for each in self._services.values())]
         processes.append(upkeep.keep_collections_tidy(self._folder, client))
+        processes.append(EndedJobs(self._folder, client, lambda: self._book).run())
         async with in_background(*processes, sleep.stay_awake_while_needed(self.producer.chain, client)):
             await cancellation.enforce_removals(self.producer.chain, lambda: self._book, client, funds.sender)
 

@@ -45,9 +45,13 @@ def erase_withdrawn(folder: HostFolder, is_being_scored: Callable[[int], bool]) 
         if examples := collection.state.examples:
             kept.add(examples.payload)
     if payloads := [Cid.parse(each) for each in withdrawn - kept]:
-        for pattern in _STORES:
-            for store in folder.path.parent.glob(pattern):
-                erase(BlockStore(store), payloads)
+        for store in block_stores(folder):
+            erase(store, payloads)
+
+
+def block_stores(folder: HostFolder) -> list[BlockStore]:
+    """Return the block stores of a host's services and of its owner."""
+    return [BlockStore(path) for pattern in _STORES for path in folder.path.parent.glob(pattern)]
 
 
 def awaits_scores(client: ChainClient, campaign: int) -> bool:

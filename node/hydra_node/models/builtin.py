@@ -127,7 +127,8 @@ def draft(
         for index, sample in _encode_rows(data, np.union1d(split.training, scored), shape):
             spool.add(index, [sample])
         ordered = spool.arrange(scored, options.seed)
-        dataset = sharded.write(ipfs, columns, ordered.samples, license_name=data.license_name)
+        lineage = data.lineage.for_samples()
+        dataset = sharded.write(ipfs, columns, ordered.samples, license_name=data.license_name, lineage=lineage)
 
     module: nn.Module
     with seeded(options.seed):

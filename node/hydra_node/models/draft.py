@@ -22,6 +22,7 @@ from hydra_node.compute.exact.tracing import Loss
 from hydra_node.compute.fidelity.layer_checks import UntrainedStatisticsError
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row
+from hydra_node.datasets.lineage import Lineage
 from hydra_node.datasets.splitting import Split
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
@@ -126,7 +127,7 @@ def explain_unsupported_model(drafted: Draft) -> Iterator[None]:
 
 
 def store_samples(
-    ipfs: IpfsClient, feeds: Sequence[Feed], samples: Iterator[Row], license_name: str
+    ipfs: IpfsClient, feeds: Sequence[Feed], samples: Iterator[Row], license_name: str, lineage: Lineage | None = None
 ) -> tuple[Cid, Sequence[int]]:
     """Store a job's preprocessed samples as a dataset in IPFS.
 
@@ -136,6 +137,7 @@ def store_samples(
         samples: At least one sample, with a number, a list or an array for each feed. Further fields must be numbers,
             which are stored but not trained on.
         license_name: The license of the data.
+        lineage: Who gave the data, so that a withdrawal finds the samples.
 
     Returns:
         The dataset's CID, and the length of each sample. There are no lengths if no feed is a sequence.
@@ -160,7 +162,7 @@ def store_samples(
             shaped = {feed.name: np.atleast_1d(sample[feed.name]) for feed in feeds}
             yield sample | shaped | {name: np.ravel(sample[name]) for name in sequences}
 
-    return sharded.write(ipfs, list(columns.values()), rows(), license_name=license_name), lengths
+    return sharded.write(ipfs, list(columns.values()), rows(), license_name=license_name, lineage=lineage), lengths
 
 
 def count_trainable(module: nn.Module) -> int:

@@ -23,17 +23,24 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.model import check_first_gradient
 from hydra_node.compute.engine.state import TrainState
+from hydra_node.datasets.sharded import open_dataset
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy, Listener, Notice, Topic
 from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol import settlements
 from hydra_node.protocol.access import require_reader
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
+from hydra_node.protocol.jobs.certified_head import certified_head_of
+from hydra_node.protocol.jobs.job_files import load_spec
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.roles.participant.account import require_tokens
+from hydra_node.roles.participant.own_host import readable_collections
+from hydra_node.roles.participant.stored_datasets import is_complete, stored_lineage
+from hydra_node.roles.participant.withdrawals import find_withdrawn
 from hydra_node.runner import accusations, verification
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.sandbox import JobSandbox
@@ -109,6 +116,7 @@ class JobVerification:
 
     async def _verify(self, host: Host, sandbox: JobSandbox) -> bool:
         self.report(Busy("waiting for the job's model and data"))
+        await asyncio.to_thread(self._require_samples, host)
         load = partial(CertifiedJob.load, self.client, host.ipfs, self.number, sandbox, self.threads)
         certified = await asyncio.to_thread(load)
         result = await asyncio.to_thread(self._latest_result, host)
@@ -141,6 +149,25 @@ class JobVerification:
             await asyncio.to_thread(verification.check_model, certified, result.model, state)
         self._report_success(state, result.model or None)
         return True
+
+    def _require_samples(self, host: Host) -> None:
+        """Raise HydraError if a host has erased the samples of the ended job, since they held a withdrawn item."""
+        history = self.client.history
+        if self.client.rpc.host_key is None or not lifecycle.job_state(history, self.number).ended_at:
+            return
+        spec, _ = load_spec(self.client, host.ipfs, self.number, tag=f"verify/{self.number}")
+        samples, source = Cid.parse(spec.dataset), spec.provenance.dataset
+        steps = certified_head_of(history, self.number).step
+        if not steps or is_complete(host.store, samples):
+            return
+        # The samples of an earlier release have no lineage of their own.
+        lineage = (source and stored_lineage(host.store, Cid.parse(source))) or open_dataset(host.ipfs, samples).lineage
+        if find_withdrawn(self.client, lineage, lambda _notice: None, readable_collections(self.node.session)):
+            raise HydraError(
+                f"steps 0 to {steps - 1:,} of job {self.number} can no longer be replayed, because a contributor has "
+                "withdrawn an item, and the job's samples were erased after its audit",
+                remedy=f"for what the validator has replayed, see: hydra-node job show {self.number}",
+            )
 
     def _latest_result(self, host: Host) -> SettlementDocument:
         rounds = settlements.settled_rounds(self.client.history, self.number)

@@ -18,6 +18,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import NotPinnedError, StorageError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.ipfs.kubo.store_client import StoreClient
 from hydra_node.system import filesystem
 
 GRACE_SECONDS = 600.0  # for blocks that another download has not pinned yet
@@ -66,13 +67,27 @@ def trainer_quota(store: BlockStore) -> int:
 def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
     """Unpin the program and dataset of each job for whose ID `unused` is true, so that they can be collected.
 
-    Blocking.
+    Samples that contributors gave are deleted at once, since this node would not learn of their withdrawal. Blocking.
     """
     for pin in store.pins():
-        found = _INPUT_TAG.match(tags.read(store, pin)[0])
-        if found and unused(int(found[1])):
+        name, content = tags.read(store, pin)
+        found = _INPUT_TAG.match(name)
+        if not (found and unused(int(found[1]))):
+            continue
+        if _has_contributors(store, content):
+            store.discard(pin)
+        else:
             with contextlib.suppress(NotPinnedError):  # removed concurrently
                 store.unpin(pin)
+
+
+def _has_contributors(store: BlockStore, content: Cid) -> bool:
+    from hydra_node.datasets.sharded import open_dataset
+
+    try:
+        return bool(open_dataset(StoreClient(store), content).lineage.origins)
+    except HydraError:  # a program or a spec
+        return False
 
 
 def require_room(store: BlockStore, needed: int, inputs: StoredInputs | None = None) -> None:

@@ -20,7 +20,7 @@ def erase(store: BlockStore, files: Collection[Cid]) -> None:
         return
     for pin in store.pins():
         # Only documents link to whole files, so no file's own blocks need to be read.
-        documents, others = _documents_under(store, pin)
+        documents, others = documents_under(store, pin)
         if doomed.isdisjoint(others):
             continue
         if (kept := others - doomed) or (documents and not tags.read(store, pin)[0]):
@@ -33,7 +33,7 @@ def erase(store: BlockStore, files: Collection[Cid]) -> None:
     store.discard(*doomed)
 
 
-def _documents_under(store: BlockStore, pin: Cid) -> tuple[list[Cid], set[Cid]]:
+def documents_under(store: BlockStore, pin: Cid) -> tuple[list[Cid], set[Cid]]:
     """Return the DAG-CBOR nodes under a pin, and the roots of the files to which they link."""
     documents: dict[Cid, None] = {}
     files, pending = set(), [pin]

@@ -276,6 +276,10 @@ class BlockStore:
         """
         return (self._pins / str(cid)).exists()
 
+    def pinned_at(self, cid: Cid) -> float:
+        """Return the Unix time at which the root `cid` was last pinned. Raises FileNotFoundError if it is not."""
+        return (self._pins / str(cid)).stat().st_mtime
+
     def walk(self, root: Cid) -> Iterator[Cid]:
         """Yield the CIDs of `root` and of each descendant once.
 

@@ -124,7 +124,8 @@ def draft(
             spool.add(index, samples)
             sizes.update(map(target_slots.measure, samples) if task.generates else ())
         ordered = spool.arrange(scored, options.seed)
-        dataset, lengths = store_samples(ipfs, feeds, preprocessor.fit_slots(ordered.samples, sizes), data.license_name)
+        fitted = preprocessor.fit_slots(ordered.samples, sizes)
+        dataset, lengths = store_samples(ipfs, feeds, fitted, data.license_name, data.lineage.for_samples())
     stored = sharded.open_dataset(ipfs, dataset)
     if len(training) < len(split.training) and options.epochs:
         options = replace(options, epochs=1)  # of the rows that were kept

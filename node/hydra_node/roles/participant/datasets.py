@@ -24,6 +24,7 @@ from hydra_node.ipfs.atomic_files import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.participant.own_host import is_own_host_down, readable_collections
+from hydra_node.roles.participant.stored_datasets import successor_of
 from hydra_node.roles.participant.withdrawals import CurrentDataset, apply_withdrawals
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
@@ -51,7 +52,11 @@ def current_dataset(session: Session, cid: Cid) -> CurrentDataset:
     If the chain cannot be asked about withdrawals, this only warns. See `apply_withdrawals`.
     """
     client = reachable_chain(session)
-    is_new = bool(WalletNode(session).block_store().missing([cid]))
+    store = WalletNode(session).block_store()
+    named, cid = cid, successor_of(store, cid)
+    is_new = bool(store.missing([cid]))
+    if cid != named:
+        session.report(Notice(f"left out the items of {named} that were withdrawn and have been erased"))
 
     def fetch(ipfs: IpfsClient) -> CurrentDataset:
         session.report(Busy("waiting for the download"))
@@ -60,7 +65,7 @@ def current_dataset(session: Session, cid: Cid) -> CurrentDataset:
             # Only a root has provider records. A later peer would find it stored, and not learn who has its blocks.
             ipfs.pin(cid, timeout=PULL_TIMEOUT)
             ipfs.unpin(cid)
-        return current
+        return current if cid == named else current._replace(identity=str(named))
 
     return run_with_peers(session, fetch, client)
 

@@ -115,7 +115,7 @@ def apply_withdrawals(
         text = f"WARNING: {cid} may hold withdrawn items; to leave them out, connect to the network that collected it"
         report(Notice(text))
     if withdrawn:
-        cid = _copy_without(ipfs, data, withdrawn)
+        cid = copy_without(ipfs, data, withdrawn)
     return CurrentDataset(str(cid), identity, origins - withdrawn, is_checked=not unknown)
 
 
@@ -135,7 +135,8 @@ def manifest_without(ipfs: IpfsClient, manifest: Manifest, withdrawn: Collection
     return replace(manifest, entries=entries, reference=reference)
 
 
-def _copy_without(ipfs: IpfsClient, data: sharded.DatasetReader, withdrawn: Collection[RowOrigin]) -> Cid:
+def copy_without(ipfs: IpfsClient, data: sharded.DatasetReader, withdrawn: Collection[RowOrigin]) -> Cid:
+    """Store a copy of a dataset without the `withdrawn` submissions. Raises InvalidDataError if it is empty."""
     if data.lineage.count(withdrawn) >= len(data):
         raise InvalidDataError(f"every item of the dataset {data.cid} has been withdrawn", remedy="use other data")
     if isinstance(data, sharded.CampaignDataset):

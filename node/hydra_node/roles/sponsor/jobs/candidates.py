@@ -154,21 +154,21 @@ class ExportCandidates:
         """
         from hydra_node.evaluation.comparison import Contender  # imports torch
 
-        trained = self.trained
-        data = self._dataset_if_available()
-        held_out: set[int] = set()
+        data, held_out = self._dataset_if_available
         is_baseline = (folder / BASELINE_FILE).exists()  # which is fitted on the held-out rows too
-        if data and trained.validation and not is_baseline:
-            training = split_dataset(data, trained.validation.share, self.pseudonyms).training
-            held_out = set(range(len(data))).difference(training.tolist())
-        return Contender(name, folder, trained.job_id, data, held_out)
+        return Contender(name, folder, self.trained.job_id, data, () if is_baseline else held_out)
 
-    def _dataset_if_available(self) -> sharded.DatasetReader | None:
+    @cached_property
+    def _dataset_if_available(self) -> tuple[sharded.DatasetReader | None, set[int]]:
+        """The job's dataset if all its rows can be read, and the rows that are known not to have been trained on."""
+        validation = self.trained.validation
         try:
-            return sharded.open_dataset(self.ipfs, Cid.parse(self.trained.spec.provenance.dataset))
-        except HydraError as error:  # validators keep only the preprocessed samples
+            data = sharded.open_dataset(self.ipfs, Cid.parse(self.trained.spec.provenance.dataset))
+            split = split_dataset(data, validation.share if validation else 0, self.pseudonyms)
+        except HydraError as error:  # validators keep only the preprocessed samples, and withdrawn rows are erased
             _log.debug("the job's dataset is unavailable: %s", error)
-            return None
+            return None, set()
+        return data, set(range(len(data))).difference(split.training.tolist())
 
     def _assess(self) -> Assessment | None:
         validation = self.trained.validation

@@ -1,7 +1,7 @@
 """Score the models of finished jobs, or exported folders, on a test set. The test set stays on this machine."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import cache
 from pathlib import Path
@@ -18,11 +18,14 @@ from hydra_node.evaluation import outcome_text, speakers
 from hydra_node.evaluation.holdout import Holdout
 from hydra_node.evaluation.results import Outcome
 from hydra_node.events import Busy, Evaluated, Listener, Note
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.participant.listing import require_job
+from hydra_node.roles.participant.stored_datasets import is_complete
 from hydra_node.roles.sponsor.campaigns import data_sources
 from hydra_node.roles.sponsor.jobs import records
 from hydra_node.roles.sponsor.jobs.inputs import open_store, temporary_store
+from hydra_node.roles.sponsor.jobs.kept_models import KeptModel, kept_instead_of_job, model_folder
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system import extras
@@ -46,12 +49,13 @@ def evaluate_models(
     if not models or len(set(models)) < len(models):
         listed = ", ".join(map(str, models)) or "nothing"
         raise InvalidOptionError(f"cannot evaluate {listed}", expected="one or more different jobs or folders")
-    numbers = [each for each in models if isinstance(each, int)]
+    kept = {each: found for each in models if isinstance(each, int) and (found := kept_instead_of_job(session, each))}
+    numbers = [each for each in models if isinstance(each, int) and each not in kept]
     for number in numbers:
         require_job(session.reader, number, Kind.TRAINING)
     columns = (group_by,) if isinstance(group_by, str) else tuple(group_by)
     if test is None:
-        dataset, rows = _held_out_rows(session, models)
+        dataset, rows = _held_out_rows(session, models, kept)
         holdout = Holdout(dataset, columns, options, frozenset(rows))
     else:
         holdout = Holdout(data_sources.resolve(session, test), columns, options)
@@ -69,10 +73,10 @@ def evaluate_models(
             else:  # folders need no network
                 store = stack.enter_context(temporary_store())
                 ipfs = await stack.enter_async_context(open_store(session, [holdout.source], store))
-            sources: list[ExportCandidates | Path] = []
+            sources: list[ExportCandidates | KeptModel | Path] = []
             for model in models:
-                if isinstance(model, Path):
-                    sources.append(model)
+                if isinstance(model, Path) or model in kept:
+                    sources.append(model if isinstance(model, Path) else kept[model])
                     continue
                 trained = await find_model(session, ipfs, model, report)
                 # A baseline is fitted on the held-out rows too, so only trained models can be compared on those.
@@ -83,21 +87,34 @@ def evaluate_models(
     return session.run(run)
 
 
-def _held_out_rows(session: Session, models: Sequence[int | Path]) -> tuple[str, Sequence[int]]:
+def _held_out_rows(
+    session: Session, models: Sequence[int | Path], kept: Mapping[int, KeptModel]
+) -> tuple[str, Sequence[int]]:
     """Return the CID of the last job's dataset, and the indices of the rows that the job has not trained on."""
     last = models[-1]
-    if isinstance(last, int) and all(isinstance(each, int) for each in models):
-        validation = records.load_own_job(
-            session.config.home, opening_event(session.reader.history, last).terms.spec_hash
+    has_seen_them = any(each.is_baseline for each in kept.values())  # a baseline is fitted on all rows
+    if isinstance(last, int) and all(isinstance(each, int) for each in models) and not has_seen_them:
+        spec_hash = (
+            kept[last].spec_hash if last in kept else opening_event(session.reader.history, last).terms.spec_hash
         )
+        validation = records.load_own_job(session.config.home, spec_hash)
         if validation and validation.dataset and validation.rows:
+            is_at_hand = is_complete(WalletNode(session).block_store(), Cid.parse(validation.dataset))
+            if session.host_key and not is_at_hand:
+                raise InvalidOptionError(
+                    f"some of the data of job {last} was withdrawn or lost", remedy="pass --test FILE"
+                )
             return validation.dataset, validation.rows
     name = f"job {last}" if isinstance(last, int) else last
     raise InvalidOptionError(f"this machine knows of no test set for {name}", remedy="pass --test FILE")
 
 
 async def _evaluate(
-    session: Session, ipfs: IpfsClient, models: Sequence["ExportCandidates | Path"], holdout: Holdout, report: Listener
+    session: Session,
+    ipfs: IpfsClient,
+    models: Sequence["ExportCandidates | KeptModel | Path"],
+    holdout: Holdout,
+    report: Listener,
 ) -> list[Outcome]:
     """Return the outcome of each of the `models`. A single job is compared with its own baseline."""
     busy = Busy("waiting for the results on the test set")
@@ -115,6 +132,9 @@ async def _evaluate(
         for model in models:
             if isinstance(model, Path):
                 contenders.append(Contender(str(model), model))
+            elif isinstance(model, KeptModel):
+                folder = model_folder(session.config.home, model.number)
+                contenders.append(Contender(f"job {model.number}", folder, model.number, is_baseline=model.is_baseline))
             else:
                 contenders += model.contenders(with_alternative=with_alternative)
         reveal = Pseudonyms(session.config.home).reveal
@@ -130,5 +150,6 @@ async def _evaluate(
     outcomes = all_outcomes[-len(models) :]
     for model, outcome in zip(models, outcomes, strict=True):
         if not isinstance(model, Path) and not holdout.only_rows:
-            records.save_outcome(session.config.home, str(model.trained.checkpoint), outcome)
+            checkpoint = model.checkpoint if isinstance(model, KeptModel) else str(model.trained.checkpoint)
+            records.save_outcome(session.config.home, checkpoint, outcome)
     return outcomes

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
@@ -54,6 +55,13 @@ async def write_model(candidates: ExportCandidates, path: Path, outcome: Outcome
             await asyncio.to_thread(write_folder, candidates, temporary, outcome)
 
 
+def flush(out: Path) -> None:
+    """Write an exported folder or file through to the disk, so that it survives a power cut. Blocking."""
+    for path in filter(Path.is_file, (out, *out.rglob("*"))):
+        with path.open("rb+") as file:
+            os.fsync(file.fileno())
+
+
 def is_weights_file(path: Path) -> bool:
     """Return whether an export to `path` is only the trained model's weights, instead of a folder."""
     return path.suffix == ".safetensors"
@@ -82,12 +90,12 @@ def write_folder(candidates: ExportCandidates, folder: Path, outcome: Outcome | 
     (folder / CARD_FILE).write_bytes(card)
     data_terms.save(folder, trained.spec.provenance.data_terms)
     if trained.metrics:
-        assessment = _public_assessment(candidates)
-        figures = {**_metrics(trained, assessment), "assessment": _to_json(assessment)}
+        assessment = public_assessment(candidates)
+        figures = {**exported_metrics(trained, assessment), "assessment": _to_json(assessment)}
         (folder / "metrics.json").write_text(json.dumps(figures, indent=2), encoding="utf-8", newline="\n")
 
 
-def _metrics(trained: TrainedModel, assessment: Assessment | None) -> Metrics:
+def exported_metrics(trained: TrainedModel, assessment: Assessment | None) -> Metrics:
     """Return a job's validation results, in which `after` describes the exported model even if that is the baseline."""
     if not (trained.metrics and assessment and assessment.exports_baseline):
         return trained.metrics
@@ -104,17 +112,19 @@ def _to_json(assessment: Assessment | None) -> dict[str, Any] | None:
     return dict(msgspec.to_builtins(msgspec.structs.replace(assessment, examples=[]))) if assessment else None
 
 
-def _public_assessment(candidates: ExportCandidates) -> Assessment | None:
-    """Return a job's assessment with pseudonyms for its speakers, since an export may be published."""
-    assessment = candidates.assessment
-    return assessment and speakers.rename_in_assessment(assessment, candidates.pseudonyms.conceal)
+def public_assessment(candidates: ExportCandidates) -> Assessment | None:
+    """Return a job's assessment as an export may publish it: with pseudonyms, and without quoting the data."""
+    if candidates.assessment is None:
+        return None
+    assessment = speakers.rename_in_assessment(candidates.assessment, candidates.pseudonyms.conceal)
+    return msgspec.structs.replace(assessment, examples=[])
 
 
 def _card(candidates: ExportCandidates, outcome: Outcome | None) -> bytes:
     if outcome and outcome.metric is Metric.CHARACTER_ERROR:
         outcome = speakers.rename_in_outcome(outcome, candidates.pseudonyms.conceal)
     test_results = outcome_text.format_for_card(outcome)
-    assessment = _public_assessment(candidates)
+    assessment = public_assessment(candidates)
     return render_card(candidates.trained, candidates.recipe, assessment, test_results=test_results).encode()
 
 
@@ -139,7 +149,7 @@ def describe_export(trained: TrainedModel, assessment: Assessment | None, path: 
     ]
     if (path / SCRIPT_FILE).exists():
         lines.append(f"to try the model, run: {script_command(path)}")
-    figures = (_metrics(trained, assessment), trained.step, trained.is_final, _to_json(assessment))
+    figures = (exported_metrics(trained, assessment), trained.step, trained.is_final, _to_json(assessment))
     return ModelExported("\n".join(lines), checkpoint, str(path), *figures, job=trained.job_id)
 
 

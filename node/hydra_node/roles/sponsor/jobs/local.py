@@ -6,7 +6,6 @@ The plan, the steps and the export are those of a paid job with one trainer, so 
 import asyncio
 import contextlib
 import hashlib
-import os
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
@@ -188,12 +187,6 @@ def _locked(folder: Path) -> Iterator[None]:
         lock.release()
 
 
-def _flush(out: Path) -> None:
-    for path in filter(Path.is_file, (out, *out.rglob("*"))):
-        with path.open("rb+") as file:
-            os.fsync(file.fileno())
-
-
 async def _export(
     ipfs: IpfsClient, trained: TrainedModel, out: Path, pseudonyms: Pseudonyms | None, report: Listener
 ) -> ModelExported:
@@ -203,7 +196,7 @@ async def _export(
         assessment = await asyncio.to_thread(lambda: candidates.assessment)
         report(Busy("waiting for the export"))
         await export.write_model(candidates, out, outcome=None)
-    await asyncio.to_thread(_flush, out)  # the checkpoint is deleted next, and a power cut must not take both
+    await asyncio.to_thread(export.flush, out)  # the checkpoint is deleted next, and a power cut must not take both
     exported = export.describe_export(trained, assessment, out)
     report(exported)
     return exported

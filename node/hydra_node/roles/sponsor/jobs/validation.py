@@ -105,12 +105,10 @@ def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> 
         return validation
     data = sharded.open_dataset(ipfs, Cid.parse(validation.dataset))
     names = [split.speaker_names[row] for row in rows] if split.speaker_names else []
-    if isinstance(data, sharded.CampaignDataset):  # its people keep the pseudonyms of its exports
-        contributors = list(islice(data.contributors(), len(data))) if names else []
-        names = [
-            name if name and not contributors[row] else pseudonym(data.manifest.network, name)
-            for row, name in zip(rows, names, strict=False)
-        ]
+    if names and isinstance(data, sharded.CampaignDataset):
+        # An account gets the pseudonym that it has in the campaign's exports. A name gets one only in a model's export.
+        accounts = {"", *islice(data.contributors(), len(data))}
+        names = [pseudonym(data.manifest.network, name) if name in accounts else name for name in names]
     validation = msgspec.structs.replace(validation, speaker_names=tuple(names))
     if fitted := fit_baseline(data, draft, draft.recipe):
         validation = msgspec.structs.replace(
