@@ -23,6 +23,7 @@ from hydra_node.evaluation.transcripts import count_character_errors
 from hydra_node.models import builtin
 from hydra_node.models.draft import IGNORE_INDEX
 from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel
+from hydra_node.models.exported.inferred_recipe import adapt_recognizer
 from hydra_node.models.exported.ngrams import MAX_NGRAM_CHARACTERS
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import NetworkRecipe, Task, TransformersRecipe
@@ -206,6 +207,7 @@ def _transcribe(model: Any, folder: Path, recipe: TransformersRecipe, rows: Iter
     [recording] = with_role(recipe.columns, "input")
     [transcript] = with_role(recipe.columns, "completion")
     processor = whisper.load_processor(model, folder)
+    adapt_recognizer(model, processor)
     remaining = iter(rows)
     pairs: list[tuple[str, str]] = []
     while batch := list(islice(remaining, _BATCH_ROWS)):

@@ -35,6 +35,16 @@ def table(name):
     ]
 
 
+def write_clips(folder, numbers):
+    folder.mkdir()
+    lines = [f"{number}.wav,{SENTENCES[number]}" for number in numbers]
+    (folder / "metadata.csv").write_text("\n".join(["file_name,text", *lines]))
+    for number in numbers:
+        with wave.open(str(folder / f"{number}.wav"), "wb") as file:
+            file.setparams((1, 2, 16_000, 0, "NONE", ""))
+            file.writeframes(speak(number).tobytes())
+
+
 def write_network(version, folder):
     """Let a release write `folder/home` and `folder/backup.zip`. What its script prints is in `printed.json`."""
     folder.mkdir(exist_ok=True)
@@ -45,13 +55,7 @@ def write_network(version, folder):
     for name, pair in CLIPS.items():
         np.save(folder / f"{name}.npy", list(map(speak, pair)))
     for name, numbers in FOLDERS.items():
-        (folder / name).mkdir()
-        lines = [f"{number}.wav,{SENTENCES[number]}" for number in numbers]
-        (folder / name / "metadata.csv").write_text("\n".join(["file_name,text", *lines]))
-        for number in numbers:
-            with wave.open(str(folder / name / f"{number}.wav"), "wb") as file:
-                file.setparams((1, 2, 16_000, 0, "NONE", ""))
-                file.writeframes(speak(number).tobytes())
+        write_clips(folder / name, numbers)
     script = f"network_{version[:3].replace('.', '_')}.py"
     printed = OldRelease.unpack(version, folder / "sources").run(script, folder, free_port(), free_port())
     (folder / "printed.json").write_text(json.dumps(printed))

@@ -8,6 +8,7 @@ import pytest
 
 from hydra_node import Client, Config, HydraError, JobRequest
 from hydra_node.system.processes import python_command
+from tests.integration.formats import homes
 from tests.integration.formats.releases import OldRelease
 from tests.support.training.pretrained import save_model
 
@@ -42,7 +43,9 @@ def written(tmp_path_factory):
     folder = tmp_path_factory.mktemp("release")
     for name, row in ROWS.items():
         (folder / f"{name}.jsonl").write_text("\n".join(json.dumps(row(n)) for n in range(60)))
-    save_model("bert", folder / "bert")
+    homes.write_clips(folder / "speech", range(12))
+    for kind in ("bert", "whisper"):
+        save_model(kind, folder / kind)
     cids = OldRelease.unpack("0.5.0", folder / "sources").run("files_0_5.py", folder)
     return folder, Client(Config(home=folder / "home")), cids
 
@@ -55,6 +58,13 @@ def test_a_dataset_is_pulled_as_that_release_exported_it(written, name, tmp_path
     found = pyarrow.parquet.read_table(tmp_path / "published/train.parquet")
     assert found.to_pylist() == expected.to_pylist() and len(found) == 60
     assert found.schema.metadata == expected.schema.metadata
+
+
+def test_a_sealed_dataset_is_pulled_without_entering_the_block_store(written, tmp_path):
+    folder, client, cids = written
+    rows = homes.pull(client, cids["sealed"], tmp_path)
+    assert [(row["text"], row["labels"]) for row in rows] == [("first", [0, 1]), ("third", [1])]
+    assert not homes.holders(folder / "home", b"third")
 
 
 def test_a_job_on_a_task_that_is_gone_says_what_to_do(written):
@@ -78,3 +88,10 @@ def test_an_exported_transformer_is_scored_like_its_own_script(written):
     answers = subprocess.check_output(python_command("-c", code), cwd=folder / "texts-model", text=True).split()[1:]
     right = [answer == row["label"] for answer, row in zip(answers, rows, strict=True)]
     assert outcome.overall.rows == 60 and outcome.overall.score.value == pytest.approx(sum(right) / 60)
+
+
+def test_an_exported_recognizer_with_a_short_window_is_scored(written):
+    folder, client, _ = written
+    assert json.loads((folder / "speech-model/config.json").read_text())["max_source_positions"] < 1500
+    [outcome] = client.evaluate(folder / "speech-model", test=folder / "speech")
+    assert (outcome.metric, outcome.overall.rows) == ("character error", 12)

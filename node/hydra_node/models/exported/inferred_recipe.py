@@ -2,6 +2,7 @@
 
 import re
 from pathlib import Path
+from typing import Any
 
 import msgspec
 from safetensors import SafetensorError, safe_open
@@ -21,6 +22,7 @@ from hydra_node.models.recipe import (
 
 _INPUT_NAMES = re.compile(r"call `predict`\. Input columns: ('[^']+'(?:, '[^']+')*)")
 _CONVERSATION_NAMES = ("messages", "conversation", "conversations")
+_POSITIONS_PER_SECOND, _MOST_TOKENS = 50, 440  # of Whisper's encoder and decoder
 
 
 class _Config(msgspec.Struct):
@@ -44,6 +46,15 @@ def infer_recipe(folder: Path) -> Recipe | None:
         return decode_recipe(stored.encode()) if stored else _transformers_recipe(folder)
     except (OSError, ValueError, RecursionError, SafetensorError) as error:
         raise UnsupportedModelError(f"the export in {folder} is damaged ({error})") from error
+
+
+def adapt_recognizer(model: Any, processor: Any) -> None:
+    """Let a Whisper model that Hydra 0.5 has exported hear clips of its own, shortened window. Others are unchanged."""
+    if not hasattr(model.config, "clip_lengths"):
+        seconds = model.config.max_source_positions // _POSITIONS_PER_SECOND
+        lengths = {"longest_seconds": seconds, "usual_seconds": seconds, "tokens_per_second": _MOST_TOKENS / seconds}
+        model.config.clip_lengths = lengths
+        processor.feature_extractor = type(processor.feature_extractor)(model.config.num_mel_bins, chunk_length=seconds)
 
 
 def _transformers_recipe(folder: Path) -> TransformersRecipe:
