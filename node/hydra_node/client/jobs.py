@@ -41,8 +41,8 @@ class Job(EscrowHandle["Job"]):
             HydraError: The best checkpoint is lost and cannot be recomputed, or the checkpoints cannot be scored.
         """
         from hydra_node.roles.sponsor.jobs.export import export_model
-        from hydra_node.roles.sponsor.jobs.keeping import export_kept
         from hydra_node.roles.sponsor.jobs.kept_models import kept_instead_of_job
+        from hydra_node.roles.sponsor.model_keeping import export_kept
 
         if kept := kept_instead_of_job(self._session, self.number):
             return export_kept(self._session, kept, Path(out), step)

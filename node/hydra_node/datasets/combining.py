@@ -10,11 +10,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from hydra_node.datasets import audio, sharded
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.datasets.lineage import Lineage
-from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import Report, values
 from hydra_node.datasets.row_keys import row_key
 from hydra_node.datasets.spelling import distinct_names

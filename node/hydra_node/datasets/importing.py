@@ -7,11 +7,11 @@ from dataclasses import replace
 from typing import Any
 
 from hydra_node.datasets import sharded
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.exporting.tables import write_rows
 from hydra_node.datasets.lineage import NO_LICENSE
-from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.ipfs.ipld.cid import Cid

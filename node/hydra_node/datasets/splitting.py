@@ -25,9 +25,9 @@ from numpy.typing import ArrayLike, NDArray
 
 from hydra_node.datasets import sharded
 from hydra_node.datasets.audio import speaker_columns
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms, fold
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.pseudonyms import Pseudonyms, fold
 from hydra_node.datasets.readers.values import name_of
 from hydra_node.datasets.row_keys import row_key
 from hydra_node.system.terminal import pluralize

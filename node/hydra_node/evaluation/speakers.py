@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
+from hydra_node.datasets.audio.pseudonyms import names_speakers
 from hydra_node.datasets.columns import MISSING_GROUP
-from hydra_node.datasets.pseudonyms import names_speakers
 from hydra_node.evaluation.results import Assessment, Outcome, Slice, SliceKind
 
 

@@ -25,7 +25,7 @@ from hydra_node.compute.exact.weights import Frozen
 from hydra_node.compute.inputs import open_samples
 from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets import sharded
-from hydra_node.datasets.pseudonyms import Pseudonyms
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.datasets import audio, sharded
-from hydra_node.datasets.pseudonyms import Pseudonyms, is_pseudonym
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms, is_pseudonym
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.datasets.splitting import split_dataset, split_for_publishing

@@ -19,11 +19,11 @@ import numpy as np
 import pyarrow as pa
 
 from hydra_node.datasets import audio
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.exporting import card, tables
 from hydra_node.datasets.exporting.provenance import provenance_columns
-from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers.values import defuse_formula, name_of
 from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
 from hydra_node.datasets.splitting import split_for_publishing

@@ -10,8 +10,8 @@ from itertools import islice
 import pyarrow as pa
 
 from hydra_node.datasets import audio
+from hydra_node.datasets.audio.pseudonyms import PSEUDONYM_BYTES, SPONSOR, is_pseudonym
 from hydra_node.datasets.campaign_manifest import RowCheck
-from hydra_node.datasets.pseudonyms import PSEUDONYM_BYTES, SPONSOR, is_pseudonym
 from hydra_node.datasets.readers.values import name_of
 from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
 

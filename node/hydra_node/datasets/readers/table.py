@@ -16,10 +16,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from hydra_node.datasets import audio, dates
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms, names_speakers
 from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, no_effect_error, spell_option
 from hydra_node.datasets.lineage import Lineage
-from hydra_node.datasets.pseudonyms import Pseudonyms, names_speakers
 from hydra_node.datasets.readers import (
     ReadOptions,
     Report,

@@ -22,8 +22,8 @@ from hydra_node.compute import pretrained
 from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
-from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.datasets.splitting import describe_split, split_dataset
 from hydra_node.errors import HydraError, UnsupportedModelError

@@ -9,9 +9,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from hydra_node.datasets import audio, cells, images, items
+from hydra_node.datasets.audio.pseudonyms import is_pseudonym, names_speakers
 from hydra_node.datasets.columns import Column, Kind, Row, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, TooLongError, no_effect_error
-from hydra_node.datasets.pseudonyms import is_pseudonym, names_speakers
 from hydra_node.datasets.readers import ReadOptions, column_roles
 from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, NULLS, to_name

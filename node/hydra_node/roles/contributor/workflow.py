@@ -12,11 +12,11 @@ from hydra_node.chain.contracts.actions import max_submission_fee, submission_fe
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.lineage import GROUP_ONLY
-from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.errors import HydraError

@@ -13,8 +13,8 @@ from typing import TypeVar
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.datasets import exporting, importing
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.datasets.sealed import UnsealingSource

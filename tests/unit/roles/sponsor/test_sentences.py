@@ -27,7 +27,7 @@ def post(file: Path, text: str, *, details: bool = False) -> tuple[Prompts, str]
     """Return the prompts of a file, and what the sponsor is told."""
     file.write_text(text, encoding="utf-8", newline="")
     notes: list[str] = []
-    session: Any = SimpleNamespace(note=notes.append)
+    session: Any = SimpleNamespace(note=notes.append, config=SimpleNamespace(home=file.parent))
     prompts = open_prompts(session, str(file), ReadOptions(), SPEECH_VIEW, (), details=details)
     return prompts, "\n".join(notes)
 

@@ -8,7 +8,7 @@
 4. `trained_model` finds the best checkpoint, and `candidates` compares it with the baseline. `export` saves the winner
    with a `model_card`, whose `assurance` says how far the trainers must be trusted.
 5. `evaluate` scores models on any test set. `records` keeps such results on disk.
-6. On a host, `keeping` saves the model of each ended job where `kept_models` finds it without the chain.
+6. `kept_models` finds, without the chain, the models that `sponsor.model_keeping` has saved in the folder of a host.
 
 The scores themselves come from the package `hydra_node.evaluation`.
 """

@@ -14,7 +14,7 @@ from hydra_node.compute.engine.program import Program
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.datasets import sharded
-from hydra_node.datasets.pseudonyms import Pseudonyms
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.splitting import split_dataset
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.metrics import Metric

@@ -11,7 +11,7 @@ import msgspec
 
 from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.chain.enums import Kind
-from hydra_node.datasets.pseudonyms import Pseudonyms
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.evaluation import outcome_text, speakers

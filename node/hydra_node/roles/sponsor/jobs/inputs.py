@@ -17,7 +17,7 @@ from typing import NamedTuple
 from hydra_node.chain.bindings.events import JobOpened, Revoked
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets import importing
-from hydra_node.datasets.pseudonyms import Pseudonyms
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.evaluation.holdout import Holdout

@@ -1,7 +1,7 @@
 """Find the models that a host's folder keeps of its owner's ended jobs. They need no chain, and no block store.
 
 `models/N` is an ordinary export of job N, with one more file that says what the export's command would have printed.
-The module `keeping` writes the folders.
+The module `sponsor.model_keeping` writes the folders.
 """
 
 from pathlib import Path

@@ -19,7 +19,7 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import InvalidStateError, TrainState, checkpoint_buffers
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec, parse
-from hydra_node.datasets.pseudonyms import Pseudonyms
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
 from hydra_node.evaluation.curve import checkpoint_spacing

@@ -22,8 +22,8 @@ from hydra_node.compute.engine.shares import SampleCosts
 from hydra_node.compute.inputs import input_bytes, open_samples
 from hydra_node.compute.spec import MAX_SEATS, EngineSpec, TrainingSpec
 from hydra_node.datasets import audio, combining, importing, sharded
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms, is_pseudonym
 from hydra_node.datasets.columns import Column, with_role
-from hydra_node.datasets.pseudonyms import Pseudonyms, is_pseudonym
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.values import name_of
 from hydra_node.errors import InvalidOptionError, UnsupportedModelError

@@ -12,8 +12,8 @@ import transformers
 
 from hydra_node import Client, Config, JobRequest, TrainingOptions
 from hydra_node.datasets import audio
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.columns import with_role
-from hydra_node.datasets.pseudonyms import Pseudonyms
 from hydra_node.errors import HydraError
 from hydra_node.evaluation import outcome_text
 from hydra_node.evaluation.predictions import predict

@@ -1,4 +1,4 @@
-"""Keep the best model of an ended job in its owner's host folder, and export it from there. See `kept_models`."""
+"""Keep the best model of an ended job in its owner's host folder, and export it from there. See `jobs.kept_models`."""
 
 import asyncio
 import shutil
@@ -9,7 +9,7 @@ from filelock import FileLock
 
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.compute.spec import job_title
-from hydra_node.datasets.pseudonyms import Pseudonyms
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.evaluation import speakers
 from hydra_node.evaluation.validation_text import describe_assessment, describe_results

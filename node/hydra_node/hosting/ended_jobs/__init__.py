@@ -87,7 +87,7 @@ class EndedJobs:
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def _keep(self, number: int) -> None:
-        command = python_command("-m", "hydra_node.hosting.keep_model", str(number))
+        command = python_command("-m", "hydra_node.hosting.ended_jobs.keep_model", str(number))
         environment = environment_for(self.folder.path.parent) | {"OMP_NUM_THREADS": "1"}
         log_file = self.folder.run_folder / "models.log"
         child = supervisor.start(
