@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from hydra_node import events as events
     from hydra_node.client.campaigns import Campaign as Campaign
     from hydra_node.client.client import Client as Client
+    from hydra_node.client.collections import CollectionSummary as CollectionSummary
+    from hydra_node.client.collections import HostedCollection as HostedCollection
     from hydra_node.client.datasets import Dataset as Dataset
     from hydra_node.client.jobs import Job as Job
     from hydra_node.client.storage import Storage as Storage
@@ -80,6 +82,7 @@ if TYPE_CHECKING:
     from hydra_node.roles.participant.listing import JobListing as JobListing
     from hydra_node.roles.participant.status import CampaignStatus as CampaignStatus
     from hydra_node.roles.participant.status import JobStatus as JobStatus
+    from hydra_node.roles.sponsor.campaigns.editing import Sentence as Sentence
     from hydra_node.roles.sponsor.campaigns.request import CampaignRequest as CampaignRequest
     from hydra_node.roles.sponsor.campaigns.review.submissions import Review as Review
     from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedItem as ReviewedItem

@@ -1,6 +1,5 @@
 """The deployment file: a JSON file with the addresses of Hydra's contracts on one chain."""
 
-import contextlib
 import hashlib
 from pathlib import Path
 from typing import Annotated, Self
@@ -67,6 +66,13 @@ class _Stamp(msgspec.Struct):
     release: str = ""
 
 
+def _release_in(text: bytes) -> str:
+    try:
+        return msgspec.json.decode(text, type=_Stamp).release
+    except (ValueError, RecursionError):
+        return ""
+
+
 class Deployment(Document, frozen=True, kw_only=True, omit_defaults=True):
     """The addresses of Hydra's contracts on one chain, as stored in a network's deployment file.
 
@@ -110,11 +116,15 @@ class Deployment(Document, frozen=True, kw_only=True, omit_defaults=True):
         try:
             return cls.from_json(text)
         except ValidationError as error:
-            with contextlib.suppress(ValueError, RecursionError):
-                theirs = msgspec.json.decode(text, type=_Stamp).release
-                if theirs and not releases.is_compatible(theirs):
-                    raise releases.mismatch_error("this network", theirs) from None
+            theirs = _release_in(text)
+            if theirs and not releases.is_compatible(theirs):
+                raise releases.mismatch_error("this network", theirs) from None
             raise InvalidDeploymentError(f"the deployment file {path} is corrupt ({error})") from None
+
+    @staticmethod
+    def release_in(path: Path) -> str:
+        """Return the version of Hydra that has written a deployment file, or "" if that is missing or does not say."""
+        return _release_in(path.read_bytes()) if path.exists() else ""
 
     def save(self, path: Path) -> None:
         """Write the contracts' addresses to the JSON deployment file `path`, atomically."""

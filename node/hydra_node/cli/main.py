@@ -17,10 +17,14 @@ from hydra_node.cli.console.help import first_sentence
 from hydra_node.cli.console.typer_adapter import Commands, Group
 from hydra_node.system.allocator import without_garbage_collection
 
-_MODULES = {"": ("dashboard", "gateway", "network", "tokens", "train"), "job": ("job_create", "job_list", "job")}
+_MODULES = {
+    "": ("dashboard", "gateway", "network", "tokens", "train"),
+    "job": ("jobs.create", "jobs.listing", "jobs.following"),
+}
 """The modules that hold the commands outside any group, and those of `job`. Any other group has one of its own name."""
 _GROUPS = {
     "campaign": "Create and review data campaigns; `job` follows them.",
+    "collection": "Change the sentences of a hosted collection, and reopen it.",
     "config": "View and change default settings.",
     "data": "Submit and store data.",
     "dataset": "Create and download datasets.",
@@ -35,7 +39,7 @@ _GROUPS = {
 }
 _SECTIONS = {
     "Get started": ("host", "people", "join", "doctor"),
-    "Sponsor a model or a dataset": ("job", "campaign", "dataset"),
+    "Sponsor a model or a dataset": ("job", "campaign", "collection", "dataset"),
     "Earn with data or compute": ("volunteer", "data", "stake-and-train", "gateway"),
     "Follow your work and pay": ("dashboard", "wallet", "balance", "claim", "leave"),
 }
@@ -53,7 +57,7 @@ def _find_commands(group: str) -> dict[str, _Command]:
     """Return the commands of a group by name, without importing them. The group "" is the program itself."""
     commands = {}
     for module in _MODULES.get(group, [group]):
-        source = (Path(__file__).with_name("commands") / f"{module}.py").read_bytes()
+        source = (Path(__file__).with_name("commands") / f"{module.replace('.', '/')}.py").read_bytes()
         for node in ast.parse(source).body:
             if isinstance(node, ast.FunctionDef) and not node.name.startswith("_"):
                 name = node.name.removesuffix("_").replace("_", "-")

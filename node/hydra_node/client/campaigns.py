@@ -12,6 +12,7 @@ from hydra_node.protocol.campaigns.budget_queue import expire_overdue
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 from hydra_node.roles.contributor import workflow
 from hydra_node.roles.participant.status import CampaignStatus, campaign_status
+from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns import follow, invitations
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.system.options import require_type
@@ -21,7 +22,14 @@ class Campaign(EscrowHandle[Dataset]):
     """A campaign, which pays people to contribute data. Get one from `Client.create_campaign` or `Client.campaign`.
 
     Contributors `submit` to it. For its sponsor, `wait` returns the collected and reviewed `Dataset`.
+
+    On a host, a campaign's number also stands for the later campaigns of the same collection, and the methods act on
+    the latest one.
     """
+
+    @property
+    def _latest(self) -> int:
+        return rounds.latest_of(self._session, self.number)
 
     def submit(
         self,
@@ -49,7 +57,7 @@ class Campaign(EscrowHandle[Dataset]):
         if not data:  # as a path, it would mean everything in the working directory
             raise InvalidOptionError("data is empty", expected="the name of a file or a folder")
         reading = columns or ReadOptions()
-        number = workflow.submit(self._session, self.number, Path(data), reading, invitation=invitation, wait=wait)
+        number = workflow.submit(self._session, self._latest, Path(data), reading, invitation=invitation, wait=wait)
         return Submission(self._session, number)
 
     def invite(
@@ -72,7 +80,7 @@ class Campaign(EscrowHandle[Dataset]):
             HydraError: The campaign has closed or is somebody else's, its budget does not cover the items, or the
                 address already has an invitation.
         """
-        return invitations.invite_one(self._session, self.number, address, max_items, gateway)
+        return invitations.invite_one(self._session, self._latest, address, max_items, gateway)
 
     def invite_group(self, count: int, *, max_items: int | None = None, gateway: str = "") -> list[CampaignInvitation]:
         """Create a secret invitation link for each of `count` contributors, up to 100. See `invite` for the arguments.
@@ -80,16 +88,16 @@ class Campaign(EscrowHandle[Dataset]):
         By default they share equally what the budget still covers. If the campaign also admits uninvited contributors,
         one more such share is left for those. Nobody gets more items than the campaign has prompts.
         """
-        return invitations.invite_group(self._session, self.number, count, max_items, gateway)
+        return invitations.invite_group(self._session, self._latest, count, max_items, gateway)
 
     def revoke_invitation(self, key: str) -> None:
         """Revoke the invitation with this key or for this address. Raises HydraError if it has been used."""
-        expire_overdue(self._session.signer, self.number)
-        self._session.signer.submissions.revoke_invitation(self.number, self._session.address_of(key))
+        expire_overdue(self._session.signer, self._latest)
+        self._session.signer.submissions.revoke_invitation(self._latest, self._session.address_of(key))
 
     def status(self) -> CampaignStatus:
         """Return the campaign's current state, from the chain and from peers."""
-        return campaign_status(self._session, self.number)
+        return campaign_status(self._session, self._latest)
 
     def review(self) -> Review:
         """Fetch and check the submissions so far, and return a `Review` in which the sponsor can drop or correct items.
@@ -111,4 +119,4 @@ class Campaign(EscrowHandle[Dataset]):
         return f"campaign:{self.number}"
 
     async def _follow(self, report: Listener) -> Dataset:
-        return Dataset(self._session, str(await follow.resume(self._session, report, self.number)))
+        return Dataset(self._session, str(await follow.follow_collection(self._session, report, self.number)))

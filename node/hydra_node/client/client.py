@@ -29,6 +29,7 @@ from hydra_node.system.options import require_type
 
 if TYPE_CHECKING:
     from hydra_node.client.campaigns import Campaign
+    from hydra_node.client.collections import HostedCollection
     from hydra_node.client.datasets import Dataset
     from hydra_node.client.jobs import Job
     from hydra_node.client.storage import Storage
@@ -432,8 +433,32 @@ class Client:
         """Return a handle for the campaign with this number, whoever created it. Raises NoSuchJobError."""
         from hydra_node.client.campaigns import Campaign
 
-        listing.require_job(self.session.reader, number, Kind.CAMPAIGN)
+        if not self.has_collection(number):  # which may be older than the host's chain
+            listing.require_job(self.session.reader, number, Kind.CAMPAIGN)
         return Campaign(self.session, number)
+
+    def has_collection(self, number: int) -> bool:
+        """Return whether this home hosts the network in use, and keeps a collection for the campaign `number`."""
+        require_type("number", number, int)
+        from hydra_node.roles.participant.own_host import own_collections
+
+        collections = own_collections(self.config.home, self.session.host_key)
+        return bool(collections and collections.get(number))
+
+    def collection(self, number: int) -> HostedCollection:
+        """Return a handle for a collection of the network that this home hosts, by the number of any of its campaigns.
+
+        Raises HydraError if there is none.
+        """
+        from hydra_node.client.collections import find_collection
+
+        return find_collection(self.session, number)
+
+    def collections(self) -> list[HostedCollection]:
+        """Return a handle for each collection of the network that this home hosts, oldest first."""
+        from hydra_node.client.collections import list_collections
+
+        return list_collections(self.session)
 
     def campaigns(self) -> list[JobListing]:
         """List the chain's campaigns, oldest first."""

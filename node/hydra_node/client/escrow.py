@@ -52,12 +52,17 @@ class Handle(ABC, Generic[T]):
 class EscrowHandle(Handle[T]):
     """A reference to a job or a campaign, whose reward is in escrow. It adds canceling and appealing to a `Handle`."""
 
+    @property
+    def _latest(self) -> int:
+        """The ID on chain of what the handle stands for now."""
+        return self.number
+
     def cancel(self) -> None:
         """Cancel your job or campaign, or end it if it is overdue. Work that has begun is still paid.
 
         The owner of a hosted network can cancel anybody's job. Its trainers then get one minute's notice.
         """
-        escrow.cancel(self._session, self.number)
+        escrow.cancel(self._session, self._latest)
 
     def appeal(self) -> None:
         """Challenge the validators' latest vote on who is paid how much for this job or campaign.
@@ -65,4 +70,5 @@ class EscrowHandle(Handle[T]):
         All validators of the network then vote again. An appeal is possible only until the vote is final. It costs
         twice the job's validator fee, which is lost if the result stands.
         """
-        appeal_round(self._session, self.number, self._session.signer.settlements.round(self.number).number)
+        number = self._latest
+        appeal_round(self._session, number, self._session.signer.settlements.round(number).number)

@@ -27,9 +27,9 @@ class Terms(_Entry, frozen=True, kw_only=True):
     """What a collection asks for, and what everybody who gives to it has agreed to.
 
     Attributes:
-        campaign: The ID of the campaign that scores and pays for the items.
+        campaign: The ID of its first campaign, which is also the collection's number.
         network: The name of that campaign's chain and contracts.
-        sponsor: The account that has opened the campaign.
+        sponsor: The account that has opened that campaign.
         prompted: The columns that the sponsor supplies, such as the sentence to read.
     """
 
@@ -59,6 +59,58 @@ class Examples(_Entry, frozen=True, kw_only=True):
 
 class Closed(_Entry, frozen=True):
     """The collection takes no more uploads."""
+
+
+class NextRound(_Entry, frozen=True, kw_only=True, tag="planned"):
+    """The collection is open, and is about to get a further campaign.
+
+    Attributes:
+        sponsor: The account that opens the campaign.
+        policy_hash: The hash of the campaign's policy in hexadecimal, by which the host recognizes it.
+        items_wanted: How many items the whole collection should keep.
+        seconds: For how long the campaign takes uploads.
+    """
+
+    sponsor: str
+    policy_hash: str
+    items_wanted: int
+    seconds: int
+
+
+class Round(_Entry, frozen=True, kw_only=True):
+    """A campaign that scores and pays for the collection's uploads from now on.
+
+    Attributes:
+        campaign: Its ID, which no other campaign of the host has had, on any chain.
+        network: The name of its chain and contracts.
+        sponsor: The account that has opened it.
+        policy: Its policy as JSON, from which that of the next campaign is made.
+        items_wanted: How many items the whole collection should keep.
+        seconds: For how long it takes uploads.
+        is_invited_only: Whether it refuses members whom the sponsor has not invited.
+    """
+
+    campaign: int
+    network: str
+    sponsor: str
+    policy: str
+    items_wanted: int
+    seconds: int
+    is_invited_only: bool = True
+
+
+class PromptsChanged(_Entry, frozen=True, kw_only=True, tag="prompts"):
+    """A change of the prompts, such as sentences to read. A prompt is known by its index, and never changes.
+
+    Attributes:
+        added: New prompts, with the `Terms.prompted` columns. They get the next indices.
+        retired: The indices of those that are no longer offered. An answer to one is still taken.
+        restored: The indices of those that are offered again.
+    """
+
+    added: tuple[StoredRow, ...] = ()
+    retired: tuple[int, ...] = ()
+    restored: tuple[int, ...] = ()
 
 
 class AboutUpload(_Entry, frozen=True, kw_only=True):
@@ -166,9 +218,14 @@ class Voted(AboutUpload, frozen=True, kw_only=True):
 
 
 class UploadWithdrawn(AboutUpload, frozen=True, kw_only=True, tag="withdrawn"):
-    """The person who gave an upload has taken it back at the Unix `time`."""
+    """The person who gave an upload has taken it back at the Unix `time`, apart from the items that have `stayed`.
+
+    Those are given by their indices, and have become an upload of their own.
+    """
 
     time: int
+    stayed: tuple[int, ...] = ()
 
 
-Entry = Terms | Examples | Closed | Items | Arrived | Submitted | Assessed | Decided | Voted | UploadWithdrawn
+UploadEntry = Items | Arrived | Submitted | Assessed | Decided | Voted | UploadWithdrawn
+Entry = Terms | Examples | Closed | NextRound | Round | PromptsChanged | UploadEntry

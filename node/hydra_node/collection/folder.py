@@ -1,13 +1,15 @@
-"""`Collection`, the folder with what people have given to one campaign, and `Collections`, those of one host.
+"""`Collection`, the folder with what people have given for one purpose, and `Collections`, those of one host.
 
 collections/N/record.jsonl        who gave what, and all scores, votes, corrections and withdrawals
 collections/N/record.copy.jsonl   the same again
 collections/N/files/              one file for each recording or photo
 collections/N/metadata.csv        a table of the items, for people; Hydra never reads it
-withdrawn/N/UPLOAD/               a withdrawn upload's rows and files, until `SET_ASIDE_SECONDS` have passed
+withdrawn/N/UPLOAD/               a withdrawn upload and its files, until `SET_ASIDE_SECONDS` have passed
 """
 
 import contextlib
+import logging
+import secrets
 import threading
 import time
 from collections.abc import Callable, Container, Iterator, Sequence
@@ -27,21 +29,28 @@ from hydra_node.collection.entries import (
     Entry,
     Examples,
     Items,
+    PromptsChanged,
     StoredRow,
     Terms,
     UploadWithdrawn,
 )
 from hydra_node.collection.record import NAMES, RecordFiles
 from hydra_node.collection.state import CollectionState, Upload
+from hydra_node.datasets import items
+from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.lineage import Lineage, RowOrigin
 from hydra_node.errors import HydraError
+from hydra_node.ipfs.ipld import unixfs
 from hydra_node.system import filesystem
 
 SET_ASIDE_SECONDS = 7 * 86_400
 """How long a withdrawn upload is kept outside its collection, so that a stolen link cannot destroy anything at once."""
 LOCK_FILE = "lock"
 TABLE_FILE = "metadata.csv"
+_UPLOAD_FILE = "upload.json"
+
+_log = logging.getLogger(__name__)
 
 
 class CollectionClosedError(HydraError):
@@ -49,7 +58,7 @@ class CollectionClosedError(HydraError):
 
 
 class Collection:
-    """The items that people have given to one campaign, and all that is known about them, in the folder `path`.
+    """The items that people have given for one purpose, and all that is known about them, in the folder `path`.
 
     Threads and processes may share a collection. A change is on disk when its method returns, and reading writes
     nothing. Every method raises NewerFormatError if a later release has written to the folder.
@@ -86,6 +95,17 @@ class Collection:
             raise HydraError(f"both records in {self.path} are damaged", remedy="copy one of them from a backup")
         return terms
 
+    @property
+    def number(self) -> int:
+        """The collection's number, which is the ID of its first campaign."""
+        return self.terms.campaign
+
+    @property
+    def prompt_columns(self) -> tuple[Column, ...]:
+        """The columns that the sponsor supplies, such as the sentence to read."""
+        terms = self.terms
+        return tuple(column for column in terms.columns if column.name in terms.prompted)
+
     def uploads(self) -> list[Upload]:
         """Return all uploads in the order of their arrival, including the withdrawn ones."""
         return list(self.state.uploads.values())
@@ -93,6 +113,46 @@ class Collection:
     def read(self, row: StoredRow) -> Item:
         """Return the item of an upload's or an example's `row`, bit for bit. Raises DamagedFileError."""
         return files.to_item(self.path, self.terms.columns, row)
+
+    def read_intact(self, rows: Sequence[StoredRow]) -> list[Item]:
+        """Return the items of some rows. One whose file is damaged has no bytes, like a malformed one."""
+        found = []
+        for row in rows:
+            try:
+                found.append(self.read(row))
+            except files.DamagedFileError as error:
+                _log.warning("%s", error)
+                found.append(b"")
+        return found
+
+    def read_prompts(self) -> tuple[Item, ...]:
+        """Return all prompts by their index, including the retired ones. Raises DamagedFileError."""
+        columns = self.prompt_columns
+        return tuple(files.to_item(self.path, columns, row) for row in self.state.prompts)
+
+    def change_prompts(self, offered: Sequence[Item] = (), retired: Sequence[int] = ()) -> list[int]:
+        """Offer some prompts from now on, retire those with some indices, and return the indices of the `offered` ones.
+
+        A repeated prompt counts once. One that the collection has had before keeps its index.
+        """
+        encoded = [files.to_row(self.prompt_columns, each) for each in dict.fromkeys(offered)]
+        with self._locked():
+            state = self.state
+            indices: list[int] = []
+            added: list[StoredRow] = []
+            for row, contents in encoded:
+                known = state.prompt_of(row)
+                indices.append(len(state.prompts) + len(added) if known is None else known)
+                if known is None:
+                    files.write(self.path, contents)
+                    added.append(row)
+            change = PromptsChanged(
+                added=tuple(added),
+                retired=tuple(sorted(set(retired) - state.retired - set(indices))),
+                restored=tuple(sorted(state.retired.intersection(indices))),
+            )
+            self._append([change] if change != PromptsChanged() else [])
+            return indices
 
     def record(self, decide: Callable[[CollectionState], Sequence[Entry]]) -> None:
         """Add the entries that `decide` returns for the current state, which nobody else can change meanwhile."""
@@ -128,7 +188,9 @@ class Collection:
             if known := state.with_commitment(contributor, commitment):
                 return known
             earlier = [each for each in state.with_payload(payload) if each.received.contributor == contributor]
-            if is_new and state.is_closed and not earlier:
+            if is_new and earlier:
+                return earlier[0]
+            if is_new and state.is_closed:
                 raise CollectionClosedError(
                     f"campaign {self.terms.campaign} is not accepting data through this gateway"
                 )
@@ -137,12 +199,13 @@ class Collection:
             received = Arrived(upload=number, items=len(found), time=int(time.time()), **fields)
             # The files come first, so that the record never names one that a crash has lost.
             files.write(self.path, contents)
-            if earlier and is_new:
-                received = replace(received, upload=earlier[0].number)
-                self._append([received])
-            else:
-                self._append([Items(upload=number, rows=rows), received])
-            return self.state.uploads[received.upload]
+            self._append([Items(upload=number, rows=rows), received])
+            return self.state.uploads[number]
+
+    def announce(self, number: int, payload: str, commitment: bytes) -> None:
+        """Note the CID and the hash with which an upload that no campaign has taken is announced to one now."""
+        changes = {"payload": payload, "commitment": commitment.hex()}
+        self.record(lambda state: [replace(state.uploads[number].received, **changes)])
 
     def close(self) -> None:
         """Take no more uploads. Once this returns, the collection has all for which anybody was or will be thanked."""
@@ -152,11 +215,63 @@ class Collection:
         """Take the uploads with these numbers out of the collection at once, and set their rows and files aside."""
         with self._locked():
             uploads = [each for each in map(self.state.uploads.__getitem__, numbers) if not each.withdrawn]
-            for upload in uploads:
-                folder = filesystem.private_directory(self._set_aside / str(upload.number))
-                filesystem.write_private(folder / "rows.json", msgspec.json.encode(upload.rows))
-            self._append([UploadWithdrawn(upload=each.number, time=int(time.time())) for each in uploads])
+            self._append([self._put_aside(each, ()) for each in uploads])
             self._finish_withdrawals()
+
+    def withdraw_items(self, number: int, indices: Sequence[int]) -> Upload | None:
+        """Withdraw some items of an upload, and return the new upload that holds its others, if it has any.
+
+        Raises:
+            HydraError: The upload has no such item.
+        """
+        with self._locked():
+            upload = self.state.uploads[number]
+            if upload.withdrawn:
+                return None
+            if not indices or not set(indices) <= set(range(len(upload.rows))):
+                raise HydraError("the submission has no such item", remedy="reload the page")
+            stayed = tuple(each for each in range(len(upload.rows)) if each not in indices)
+            rest = self._part(upload, stayed) if stayed else []
+            # The rest comes first, since a crash that cuts these lines off must not lose it.
+            self._append([*rest, self._put_aside(upload, stayed)])
+            self._finish_withdrawals()
+            return self.uploads()[-1] if stayed else None
+
+    def undo_until(self, upload: Upload) -> int:
+        """Return the Unix time until which the withdrawal of an upload can be undone, or 0 if it cannot."""
+        is_kept = (self._set_aside / str(upload.number) / _UPLOAD_FILE).exists()
+        until = upload.withdrawn.time + SET_ASIDE_SECONDS if upload.withdrawn and is_kept else 0
+        return until if time.time() < until else 0
+
+    def undo_withdrawal(self, number: int) -> Upload:
+        """Bring the withdrawn items of an upload back, with their votes and corrections, and return their new upload.
+
+        Raises:
+            HydraError: They are erased, or are back already.
+        """
+        with self._locked():
+            withdrawn, folder = self.state.uploads[number], self._set_aside / str(number)
+            if not (withdrawn.withdrawn and self.undo_until(withdrawn)):
+                raise HydraError("this withdrawal can no longer be undone", remedy="give the items again")
+            upload = msgspec.json.decode(filesystem.read_shared(folder / _UPLOAD_FILE), type=Upload)
+            indices = [each for each in range(len(upload.rows)) if each not in withdrawn.withdrawn.stayed]
+            for name in files.paths_in(self.terms.columns, [upload.rows[each] for each in indices]):
+                # An equal upload that was withdrawn later has taken the file into its own folder.
+                if source := next(self._set_aside.glob(f"*/{Path(name).name}"), None):
+                    files.write(self.path, {name: filesystem.read_shared(source)})
+            entries = self._part(upload, indices)
+            [arrived] = (each for each in entries if isinstance(each, Arrived))
+            same = self.state.with_payload(arrived.payload)  # given again, or brought back just before a crash
+            known = [each for each in same if each.received.contributor == arrived.contributor]
+            self._append([] if known else entries)
+            filesystem.remove(folder / _UPLOAD_FILE)
+            return known[0] if known else self.uploads()[-1]
+
+    def erase_withdrawn(self) -> None:
+        """Erase at once all that was set aside, so that no withdrawal can be undone any more."""
+        with self._locked():
+            self._finish_withdrawals()
+            filesystem.remove(self._set_aside)
 
     def withdraw_examples(self, origins: Container[RowOrigin]) -> None:
         """Take out the sponsor's examples that came from these submissions to earlier campaigns."""
@@ -167,6 +282,11 @@ class Collection:
                 self._append([replace(examples, rows=rows, lineage=examples.lineage.without(origins))])
                 self._finish_withdrawals()
 
+    def finish_withdrawals(self) -> None:
+        """Mend the record, and take out of the folder what a crash has left there of withdrawn uploads."""
+        with self._locked():
+            self._finish_withdrawals()
+
     def tidy(self, now: float) -> None:
         """Finish what a crash has interrupted, mend the record, and erase what was set aside long before `now`."""
         with self._locked():
@@ -176,6 +296,18 @@ class Collection:
                 upload = state.uploads.get(int(folder.name))
                 if not (upload and upload.withdrawn) or now >= upload.withdrawn.time + SET_ASIDE_SECONDS:
                     filesystem.remove(folder)
+
+    def _put_aside(self, upload: Upload, stayed: tuple[int, ...]) -> UploadWithdrawn:
+        """Save what undoing an upload's withdrawal needs, and return the entry that withdraws it."""
+        folder = filesystem.private_directory(self._set_aside / str(upload.number))
+        filesystem.write_private(folder / _UPLOAD_FILE, msgspec.json.encode(upload))
+        return UploadWithdrawn(upload=upload.number, time=int(time.time()), stayed=stayed)
+
+    def _part(self, upload: Upload, indices: Sequence[int]) -> list[Entry]:
+        """Return the entries of the next upload, which has some items of `upload`, and no campaign yet."""
+        payload = unixfs.cid_of(items.pack(self.read_intact([upload.rows[each] for each in indices])))
+        fields = {"payload": str(payload), "commitment": secrets.token_hex(32), "items": len(indices)}
+        return upload.part(indices, replace(upload.received, upload=max(self.state.uploads) + 1, **fields))
 
     def _finish_withdrawals(self) -> None:
         """Move the files of withdrawn uploads out, and then erase their texts from the record. Safe to repeat."""
@@ -191,6 +323,7 @@ class Collection:
             return
         rows = [row for each in state.uploads.values() for row in each.rows]
         used = set(files.paths_in(columns, [*rows, *(state.examples.rows if state.examples else ())]))
+        used.update(files.paths_in(self.prompt_columns, state.prompts))
         for number, erased in state.unerased.items():
             folder = filesystem.private_directory(self._set_aside / str(number))
             for name in set(files.paths_in(columns, erased)) - used:
@@ -217,31 +350,35 @@ class Collection:
 
 
 class Collections:
-    """The collections in the folder of a hosted network, by the IDs of their campaigns."""
+    """The collections in the folder of a hosted network, each under the ID of its first campaign."""
 
     def __init__(self, host_folder: Path) -> None:
         self.path = host_folder / "collections"
         self.set_aside = host_folder / "withdrawn"
 
     def get(self, campaign: int) -> Collection | None:
-        """Return the collection of a campaign, or None if there is none."""
-        exists = any((self.path / str(campaign) / name).exists() for name in NAMES)
-        return self._at(campaign) if exists else None
+        """Return the collection that a campaign serves or has served, or None if there is none."""
+        if self._exists(campaign):
+            return self._at(campaign)
+        return next((each for each in self.all() if campaign in each.state.campaigns), None)
 
     def all(self) -> list[Collection]:
         """Return all collections, oldest first, apart from those whose terms are lost until `create` mends them."""
         numbers = sorted(int(each.name) for each in self.path.glob("*") if each.name.isdecimal())
-        return [each for each in map(self.get, numbers) if each and each.state.terms]
+        return [each for each in map(self._at, filter(self._exists, numbers)) if each.state.terms]
 
     def create(self, terms: Terms) -> Collection:
         """Return the collection of the campaign that `terms` describe, which is created if there is none."""
         collection = self._at(terms.campaign)
-        if not (self.get(terms.campaign) and collection.state.terms):
+        if not (self._exists(terms.campaign) and collection.state.terms):
             filesystem.private_directory(collection.path)
             collection.record(lambda state: [] if state.terms else [terms])
             for folder in (self.path, self.path.parent):
                 filesystem.sync_directory(folder)
         return collection
+
+    def _exists(self, number: int) -> bool:
+        return any((self.path / str(number) / name).exists() for name in NAMES)
 
     def _at(self, campaign: int) -> Collection:
         return _shared(self.path / str(campaign), self.set_aside / str(campaign))

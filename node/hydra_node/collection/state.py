@@ -1,8 +1,9 @@
 """What a collection's entries add up to. This module reads and writes nothing."""
 
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
-from msgspec import Struct
+from msgspec import Struct, json
 from msgspec.structs import replace
 
 from hydra_node.collection.entries import (
@@ -13,6 +14,9 @@ from hydra_node.collection.entries import (
     Entry,
     Examples,
     Items,
+    NextRound,
+    PromptsChanged,
+    Round,
     StoredRow,
     Submitted,
     Terms,
@@ -48,27 +52,66 @@ class Upload(Struct, frozen=True):
         """Return the submission ID that stands for this upload in reviews and datasets while no chain has it."""
         return campaign << 32 | FIRST_OWN_NUMBER + self.number
 
+    @property
+    def needs_campaign(self) -> bool:
+        """Whether the upload has yet to reach a campaign, which would score and pay for it."""
+        return not (self.submitted or self.withdrawn or (self.assessed and self.assessed.paid_wei))
+
+    def awaits_result(self, running: Collection[int]) -> bool:
+        """Return whether one of the `running` campaigns of its collection, given by ID, may still score the upload."""
+        return self.submitted.submission >> 32 in running if self.submitted else bool(running) and self.needs_campaign
+
+    def part(self, indices: Sequence[int], arrived: Arrived) -> list[Entry]:
+        """Return the entries of a new upload that has some of this one's items, and all that is known about those."""
+        number, places = arrived.upload, {old: new for new, old in enumerate(indices)}
+        entries: list[Entry] = [Items(upload=number, rows=tuple(self.rows[each] for each in indices)), arrived]
+        if found := self.assessed:
+            kept = tuple(found.items[each] for each in indices)
+            is_paid = bool(found.paid_wei)  # and so it is not paid again; otherwise, it is checked anew
+            entries.append(
+                replace(found, upload=number, items=kept, is_checked=is_paid, paid_wei="0" if is_paid else None)
+            )
+        if decided := self.decided:
+            decisions = tuple(replace(each, item=places[each.item]) for each in decided.items if each.item in places)
+            entries.append(replace(decided, upload=number, items=decisions))
+        if self.voted:
+            votes = tuple(replace(each, item=places[each.item]) for each in self.voted.votes if each.item in places)
+            entries.append(Voted(upload=number, votes=votes))
+        return entries
+
 
 @dataclass
 class CollectionState:
     """A collection's terms and uploads, as of the entries that `apply` has been given.
 
     Attributes:
+        rounds: The campaigns that have served the collection, oldest first. One of an earlier release may lack its own.
+        planned: The campaign that is about to be opened, if any.
+        prompts: All prompts that were ever offered, by their index.
+        retired: The indices of those that no longer are.
+        prompt_changes: How often the prompts have changed.
         uploads: The uploads by their number, including the withdrawn ones.
         unerased: The rows of the withdrawn uploads of which the record still has texts, by the upload's number. Those
             of replaced examples are under 0.
+        commitments: The number of each upload by its contributor and every hash under which it was announced.
         entries: How many entries have been applied.
     """
 
     terms: Terms | None = None
     examples: Examples | None = None
     is_closed: bool = False
+    rounds: tuple[Round, ...] = ()
+    planned: NextRound | None = None
+    prompts: tuple[StoredRow, ...] = ()
+    retired: frozenset[int] = frozenset()
+    prompt_changes: int = 0
     uploads: dict[int, Upload] = field(default_factory=dict)
     unerased: dict[int, tuple[StoredRow, ...]] = field(default_factory=dict)
+    commitments: dict[tuple[str, str], int] = field(default_factory=dict)
     entries: int = 0
     _contents: dict[int, Items] = field(default_factory=dict)
     _by_payload: dict[str, tuple[int, ...]] = field(default_factory=dict)
-    _by_commitment: dict[tuple[str, str], int] = field(default_factory=dict)
+    _by_prompt: dict[bytes, int] = field(default_factory=dict)
     _by_submission: dict[int, int] = field(default_factory=dict)
 
     def apply(self, entry: Entry) -> None:
@@ -81,18 +124,36 @@ class CollectionState:
                 if self.examples:
                     self.unerased[0] = (*self.unerased.get(0, ()), *self.examples.rows)
                 self.examples = entry
-            case Closed():
-                self.is_closed = True
+            case Closed() | NextRound() | Round():
+                self._schedule(entry)
+            case PromptsChanged():
+                for index, row in enumerate(entry.added, len(self.prompts)):
+                    self._by_prompt[self._prompt_key(row)] = index
+                self.prompts += entry.added
+                self.retired = self.retired.union(entry.retired).difference(entry.restored)
+                self.prompt_changes += 1
             case Items():
                 self._contents[entry.upload] = entry
             case Arrived():
                 self._receive(entry)
             case _ if upload := self.uploads.get(entry.upload):
-                self.uploads[entry.upload] = _updated(upload, entry)
-                if isinstance(entry, Submitted):
-                    self._by_submission[entry.submission] = entry.upload
-                if isinstance(entry, UploadWithdrawn) and upload.rows:
-                    self.unerased[entry.upload] = upload.rows
+                self._update(upload, entry)
+
+    @property
+    def campaigns(self) -> tuple[int, ...]:
+        """The IDs of the campaigns that have served the collection, oldest first."""
+        first = [self.terms.campaign] if self.terms else []
+        return tuple(dict.fromkeys([*first, *(each.campaign for each in self.rounds)]))
+
+    @property
+    def items_wanted(self) -> int:
+        """How many items the collection should keep, or 0 if that is unknown."""
+        latest = self.planned or next(reversed(self.rounds), None)
+        return latest.items_wanted if latest else 0
+
+    def prompt_of(self, row: StoredRow) -> int | None:
+        """Return the index of the prompt that a row is or answers, or None if the collection has no such prompt."""
+        return self._by_prompt.get(self._prompt_key(row))
 
     def with_payload(self, payload: str) -> list[Upload]:
         """Return the uploads that are not withdrawn and have this CID. Several people may give the same answers."""
@@ -101,21 +162,40 @@ class CollectionState:
 
     def with_commitment(self, contributor: str, commitment: bytes) -> Upload | None:
         """Return the upload that the account `contributor` has announced under this hash, if there is one."""
-        return self.uploads.get(self._by_commitment.get((contributor, commitment.hex()), 0))
+        return self.uploads.get(self.commitments.get((contributor, commitment.hex()), 0))
 
     def with_submission(self, submission: int) -> Upload | None:
         """Return the upload with this submission ID, which may be the chain's or the upload's `own_id`."""
         own_number = submission % 2**32 - FIRST_OWN_NUMBER
         return self.uploads.get(self._by_submission.get(submission, own_number))
 
+    def _prompt_key(self, row: StoredRow) -> bytes:
+        return json.encode([row[name] for name in self.terms.prompted] if row and self.terms else None)
+
+    def _schedule(self, entry: Closed | NextRound | Round) -> None:
+        if isinstance(entry, Round):
+            self.rounds = (*self.rounds, entry)
+        else:
+            self.is_closed = isinstance(entry, Closed)
+        if not isinstance(entry, Closed):
+            self.planned = entry if isinstance(entry, NextRound) else None
+
+    def _update(self, upload: Upload, entry: Submitted | Assessed | Decided | Voted | UploadWithdrawn) -> None:
+        self.uploads[entry.upload] = _updated(upload, entry)
+        if isinstance(entry, Submitted):
+            self._by_submission[entry.submission] = entry.upload
+        if isinstance(entry, UploadWithdrawn) and upload.rows:
+            self.unerased[entry.upload] = upload.rows
+
     def _receive(self, entry: Arrived) -> None:
         content = self._contents.pop(entry.upload, None)
-        if earlier := self.uploads.get(entry.upload):  # it was sent again, after its first commitment had failed
+        if earlier := self.uploads.get(entry.upload):  # it is announced again, to a campaign that can take it
             self.uploads[entry.upload] = replace(earlier, received=entry, submitted=None)
         else:
             self.uploads[entry.upload] = Upload(entry, content.rows if content else ())
-            self._by_payload[entry.payload] = (*self._by_payload.get(entry.payload, ()), entry.upload)
-        self._by_commitment[entry.contributor, entry.commitment] = entry.upload
+        if entry.upload not in (same := self._by_payload.get(entry.payload, ())):
+            self._by_payload[entry.payload] = (*same, entry.upload)
+        self.commitments[entry.contributor, entry.commitment] = entry.upload
 
 
 def _updated(upload: Upload, entry: Submitted | Assessed | Decided | Voted | UploadWithdrawn) -> Upload:

@@ -29,6 +29,7 @@ from hydra_node.daemon import LOG_FILE, background, pause, saved_password, volun
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publish
 from hydra_node.daemon.background import Mode
 from hydra_node.daemon.enrollment import Enrollment
+from hydra_node.daemon.onboarding import enroll_on_new_chain
 from hydra_node.errors import HydraError
 from hydra_node.events import Event, Listener, Notice, Topic
 from hydra_node.p2p.errors import DirectoryBusyError
@@ -47,7 +48,7 @@ STOP_POLL_SECONDS = 0.5
 _log = logging.getLogger("hydra_node.daemon")
 
 
-@dataclass(frozen=True)
+@dataclass
 class EnrolledDaemon:
     """The daemon of a computer that volunteers. It runs the wallet's node, and trains if the owner has agreed to that.
 
@@ -94,8 +95,11 @@ class EnrolledDaemon:
         config = Config.load(home=self.home, wallet=enrollment.wallet)
         session = _open_session(config, self.on_event, password)
         reader = session.reader  # this reports an unreachable chain, for which a daemon would wait in silence
-        if reader.escrow.address != enrollment.escrow:  # a link joined since must not spend this wallet's ether
-            raise HydraError("the settings now name another network", remedy="run: hydra-node volunteer start")
+        if reader.escrow.address != enrollment.escrow:
+            # A link that was joined since must not spend this wallet's ether. An account is valid with one host only.
+            if session.host_key is None or session.address != enrollment.address:
+                raise HydraError("the settings now name another network", remedy="run: hydra-node volunteer start")
+            enrollment = self.enrollment = enroll_on_new_chain(session, enrollment)
         session.unlock()  # a daemon with an outdated password must not replace one that can reveal data
         node = WalletNode(session)
         background.stop(node.folder, lambda each: each.until_idle)

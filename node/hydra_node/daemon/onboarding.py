@@ -85,6 +85,18 @@ def start_training(
     return pid
 
 
+def enroll_on_new_chain(session: Session, earlier: Enrollment) -> Enrollment:
+    """Let a volunteer go on after its host has replaced the chain, and return the enrollment that is saved for that.
+
+    The stake stayed on the former chain, so a trainer stakes the default again. Credits are not money.
+    """
+    if earlier.trains:
+        _stake(session, "")
+    enrollment = replace(earlier, escrow=session.reader.escrow.address)
+    enrollment.save(session.config.home)
+    return enrollment
+
+
 def start_serving(session: Session) -> int:
     """Start a background daemon that runs the wallet's node but does not train, and return its process ID.
 

@@ -29,6 +29,7 @@ from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.gateway.people.access import AccessApi, HostedPeople
 from hydra_node.gateway.people.indexer import keep_indexed
 from hydra_node.gateway.people.listening import ListeningApi
+from hydra_node.gateway.people.offers import Offers
 from hydra_node.gateway.people.relayer import PeopleRelayer
 from hydra_node.gateway.people.routes import PeopleDataApi
 from hydra_node.gateway.server import Gateway, is_loopback, listen_url, load_certificate
@@ -187,13 +188,13 @@ def run_gateway(
 async def _serving_people(host: Host, chain: ChainClient, people: HostedPeople) -> AsyncIterator[list[RouteDef]]:
     """Run the parts of a host's page that take its people's uploads and votes, and yield their routes."""
     reviews = replace(ReviewLedger.of(host.directory, chain), collections=people.collections)
-    await asyncio.to_thread(reviews.discard_if_damaged)
     listening = ListeningApi(host, chain, reviews, people.book)
+    offers = Offers(people.book, reviews)
     async with (
-        PeopleRelayer(host, chain, people).running() as relayer,
-        in_background(listening.run(), keep_indexed(chain, reviews, people.collections)),
+        PeopleRelayer(host, chain, people, offers).running() as relayer,
+        in_background(listening.run(), keep_indexed(chain, reviews, people.collections, offers.refresh)),
     ):
-        yield [*PeopleDataApi(relayer, people.book, host.directory).routes(), *listening.routes()]
+        yield [*PeopleDataApi(relayer, offers, people, host.directory).routes(), *listening.routes()]
 
 
 async def _train_until_it_ends(

@@ -9,4 +9,6 @@ its `endpoint`, and lets them use the `member_api` of a chain whose `clock` stop
 deploys the contracts and hands out credits, and `cancellation` ends a removed member's jobs. The validator and the
 `page` are `services` with processes of their own. `reach`, `certificate` and `forwarding` let members and phones
 connect, and `sleep` keeps the computer awake for them. `upkeep` erases what people have withdrawn.
+
+The chain is not what lasts: `recovery` begins a new one after damage, a restore, or a `migration` from another release.
 """

@@ -1,4 +1,4 @@
-"""The folder with all that a hosted network consists of. A copy of it is a complete backup.
+"""The folder with all that a hosted network consists of. A copy of it moves the network, even with its jobs.
 
 host.key          the host's peer key, from which the keys of its services and of its owner are derived
 settings.json     its `HostOptions`
@@ -8,18 +8,19 @@ translation.json  the page's words, unless they are English
 page.pem          the certificate that the host has made for its page, and its key
 collections/      what people have given, with all votes and corrections
 withdrawn/        what they have withdrawn in the last days, which no backup holds
+chains.json       everybody's credits, and the numbers that jobs have had, on this chain and on former ones
+
+No backup has the rest, which a host can do without:
+
 chain/            the chain's database and time
 deployment.json   the contracts' addresses
+former/           the chains that the host has replaced, which nothing reads
 validator/ page/  the homes of the services
-run/              logs, locks and the record of the process, which no backup needs
+run/              logs, locks and the record of the process
 """
 
 import hmac
-import os
 import re
-import shutil
-import zipfile
-import zlib
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
@@ -29,6 +30,7 @@ from msgspec import Meta
 
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.hosted_url import HostAccess
+from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.collection.folder import Collections
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.p2p.address import is_name, is_unicast_ip
@@ -39,6 +41,8 @@ from hydra_node.system import filesystem
 from hydra_node.system.options import COMMON, Flag, Options
 
 LOOPBACK = "127.0.0.1"
+TAB_LEDGERS = "page/nodes/*/*/ledgers/*.sqlite"
+"""The files in a host's folder that count what people's browser tabs have trained, one for each chain."""
 _PUBLIC_URL = re.compile(r"https://([a-z0-9.-]{1,180})(?::([1-9][0-9]{0,4}))?/?")
 
 
@@ -95,6 +99,9 @@ class HostFolder:
         self.members_file = path / "members.json"
         self.people_file = path / "people.sqlite"
         self.deployment_file = path / "deployment.json"
+        self.chain_folder = path / "chain"
+        self.chains_file = path / "chains.json"
+        self.former_chains = path / "former"
         self.translation_file = path / "translation.json"
         self.collections = Collections(path)
         self.run_folder = path / "run"
@@ -117,6 +124,10 @@ class HostFolder:
         All of a host's secrets are derived in this way, so that the one key file restores them.
         """
         return hmac.digest(self.identity().private_key().private_bytes_raw(), purpose.encode(), "sha256")
+
+    def owner_account(self) -> str:
+        """Return the account with which the host's owner joins its network."""
+        return Wallet.from_key(self.secret("wallet/owner")).for_host(self.identity().public_key).address
 
     def access(self, purpose: str) -> HostAccess:
         """Return the address and key with which a part of the host connects to the hosted chain over loopback.
@@ -141,48 +152,3 @@ class HostFolder:
         filesystem.write_private(
             filesystem.private_directory(self.path) / "settings.json", msgspec.json.encode(options)
         )
-
-
-def write_backup(folder: HostFolder, file: Path) -> None:
-    """Save the folder of a stopped hosted network as one ZIP `file`, from which it can start on another machine.
-
-    The file appears only when it is complete, and only its owner can read it.
-    """
-    omitted = (folder.run_folder, folder.collections.set_aside)
-    with filesystem.scratch_folder(".hydra-", file.parent) as scratch:
-        partial = scratch / file.name
-        partial.touch(mode=0o600)
-        with partial.open("r+b") as output:
-            with zipfile.ZipFile(
-                output, "w", zipfile.ZIP_DEFLATED, compresslevel=1, strict_timestamps=False
-            ) as archive:
-                for path in sorted(folder.path.rglob("*")):
-                    if path.is_file() and not any(map(path.is_relative_to, omitted)):
-                        archive.write(path, path.relative_to(folder.path))
-            output.flush()
-            os.fsync(output.fileno())
-        filesystem.replace(partial, file)
-
-
-def restore_backup(file: Path, folder: HostFolder) -> None:
-    """Unpack a hosted network's backup into a folder that holds no network.
-
-    If HydraError is raised, nothing has changed.
-    """
-    parent = filesystem.private_directory(folder.path.parent)
-    with filesystem.scratch_folder(".hydra-", parent) as scratch:
-        unpacked = HostFolder(filesystem.private_directory(scratch / "host"))
-        try:
-            with zipfile.ZipFile(file) as archive:
-                needed = sum(entry.file_size for entry in archive.infolist())
-                if needed > shutil.disk_usage(parent).free:
-                    raise HydraError(f"the backup needs {needed / 1e9:.1f} GB in {parent}", remedy="free some space")
-                archive.extractall(unpacked.path)
-        except (OSError, zipfile.BadZipFile, zlib.error) as error:
-            raise HydraError(f"cannot restore {file} ({error})", expected="a file from `host backup`") from None
-        if not (unpacked.key_file.exists() and unpacked.deployment_file.exists()):
-            raise HydraError(f"{file} holds no network", expected="a file from `host backup`")
-        for path in unpacked.path.rglob("*"):
-            path.chmod(0o700 if path.is_dir() else 0o600)
-        filesystem.remove(folder.path)
-        filesystem.replace(unpacked.path, folder.path)

@@ -231,6 +231,27 @@ class MemberBook(msgspec.Struct, frozen=True):
             raise HydraError(f"there is no invitation {number}", remedy="see: hydra-node host status")
         return self._with_invitation(replace(self.invitations[number - 1], is_revoked=True))
 
+    def merged(self, other: Self) -> Self:
+        """Return a copy of the book with the members and invitations that only `other`, such as a backup's, has.
+
+        Whoever is removed in either stays removed, unless they have joined again with a later invitation.
+        """
+        invitations = {each.secret: each for each in self.invitations}
+        for each in other.invitations:
+            own = invitations.get(each.secret) or replace(each, number=len(invitations) + 1)
+            is_revoked, uses_left = own.is_revoked or each.is_revoked, min(own.uses_left, each.uses_left)
+            invitations[each.secret] = replace(own, is_revoked=is_revoked, uses_left=uses_left)
+        numbers = {each.number: invitations[each.secret].number for each in other.invitations}
+        members = {each.key: each for each in self.members}
+        for member in (each for each in other.members if not each.is_service):
+            theirs, mine = replace(member, invitation=numbers[member.invitation]), members.get(member.key)
+            if mine is None:
+                taken = {*HostService, *(fold_name(each.name) for each in members.values())}
+                members[member.key] = replace(theirs, name=_unique(theirs.name, taken))
+            elif theirs.is_removed and theirs.invitation >= mine.invitation:
+                members[member.key] = replace(mine, is_removed=True, may_sponsor=False)
+        return replace(self, members=tuple(members.values()), invitations=tuple(invitations.values()))
+
     def _person(self, name: str) -> GroupMember:
         """Return the member with this name or address. Raises HydraError if there is none, or it is a service."""
         member = self.named(name)

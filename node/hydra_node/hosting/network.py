@@ -2,7 +2,6 @@
 
 import contextlib
 import hashlib
-from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -11,11 +10,9 @@ from typing import Any
 import msgspec
 from filelock import FileLock, Timeout
 
-from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import display_name
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.client import Rpc
@@ -31,20 +28,24 @@ from hydra_node.gateway.pay.ledger import BrowserLedger
 from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.translation import Translation
 from hydra_node.hosting import cancellation, migration, operator_api, reach
-from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions, restore_backup, write_backup
+from hydra_node.hosting.folder import LOOPBACK, TAB_LEDGERS, HostFolder, HostOptions
 from hydra_node.hosting.members import HostInvitation, HostService, MemberBook
 from hydra_node.hosting.operator_api import HostState
-from hydra_node.hosting.treasury import OPERATOR, require_this_release
+from hydra_node.hosting.recovery.backups import restore_backup, write_backup
+from hydra_node.hosting.recovery.chain_record import ChainRecord, Credits
+from hydra_node.hosting.recovery.next_campaigns import continue_collections
+from hydra_node.hosting.recovery.replacement import ON_REQUEST, load_record, prepare_chain, refuse_newer
+from hydra_node.hosting.treasury import OPERATOR
 from hydra_node.hosting.upkeep import awaits_scores, erase_withdrawn, tidy_collections
 from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.p2p.identity import Identity
 from hydra_node.roles.participant import membership, networks
 from hydra_node.roles.participant.computers import ComputerState, describe_computers
 from hydra_node.roles.participant.join_link import InvitationLink
-from hydra_node.roles.participant.own_host import HOST_FOLDER
+from hydra_node.roles.participant.own_host import HOST_FOLDER, awaits_migration
 from hydra_node.session import config as settings
 from hydra_node.session.registry import Rank
-from hydra_node.system import autostart, extras, supervisor
+from hydra_node.system import autostart, database, extras, supervisor
 from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.processes import python_command
 from hydra_node.system.terminal import shell_command
@@ -181,14 +182,20 @@ class HostedNetwork:
         self._chains: dict[int, ChainClient] = {}
 
     def start(
-        self, *, restore: str | Path | None = None, translation: str | Path | None = None, **options: Any
+        self,
+        *,
+        restore: str | Path | None = None,
+        new_chain: bool = False,
+        translation: str | Path | None = None,
+        **options: Any,
     ) -> HostStatus:
         """Create or resume the network, have it start after a reboot, and make the client its first member.
 
         It is safe to repeat. A new network gets an invitation for 50 members and 50 people.
 
         Args:
-            restore: A file from `backup` to start from. The home must not host a network yet.
+            restore: A file from `backup` to start from. If the home has that network, it only gets what it lacks.
+            new_chain: Replace the chain, as the host does by itself if it finds damage. Running jobs end.
             translation: A JSON file with the words of the page for phones. The network keeps a copy.
             **options: Fields of `HostOptions`, such as `address="hydra.example.org"`. The others stay as they were.
 
@@ -199,9 +206,11 @@ class HostedNetwork:
         replace(HostOptions(), **options)  # checks them before anything changes
         words = None if translation is None else Translation.load(Path(translation))
         with self._locked():
+            refuse_newer(folder)
             if restore is not None:
                 self._restore(Path(restore))
-            require_this_release(folder)
+            first_nonce = ChainRecord.load(folder.chains_file).first_nonce
+            self._repair(new_chain=new_chain)
             is_member = self.is_own and session.key_file is not None and session.key_file.exists()
             if not is_member:
                 self._require_free_home()
@@ -214,8 +223,8 @@ class HostedNetwork:
                 self._translate_page(words)
             if not folder.exists():
                 Identity.load_or_create(folder.key_file)
-            migration.migrate(folder, session.report)
             state = self._start_process()
+            self._note_new_chain(first_nonce)
             if wanted.at_boot:
                 self._start_at_boot()
             else:
@@ -226,7 +235,7 @@ class HostedNetwork:
                     self._update_own_addresses(state)
             else:
                 self._join(state)
-            self._prepare_collections()
+            self._continue_collections()
             if len(self._book().invitations) == 1:  # the owner's own
                 self._invite(DEFAULT_USES, DEFAULT_PLACES)
             session.report(Busy("waiting for the organizer's page"))
@@ -269,6 +278,7 @@ class HostedNetwork:
             *state.damage,
             *state.failures,
             state.organizer_failure,
+            state.campaign_failure,
         ]
         problems += [
             f"{name} sends so many requests or transactions that the host slows them down" for name in state.slowed
@@ -305,10 +315,11 @@ class HostedNetwork:
             state = ComputerState.AWAY if service in running.waiting_for else ComputerState.READY
             states[service] = (state, tabs if service is HostService.PAGE else "")
         chain = self._chain()
-        totals = _count_contributions(chain.history)
+        totals = self._current_record().totals()
         members = []
         for member in self._book().members:
             account = member.account
+            done = totals.get(account, Credits())
             state, reason = states.get(member.name, (ComputerState.AWAY, ""))
             members.append(
                 MemberStatus(
@@ -316,10 +327,10 @@ class HostedNetwork:
                     state="removed" if member.is_removed else state,
                     reason=reason,
                     may_sponsor=member.may_sponsor,
-                    samples=totals.samples[account],
-                    items=totals.items[account],
-                    sponsored=totals.sponsored[account],
-                    earned_wei=totals.earned_wei[account],
+                    samples=done.samples,
+                    items=done.items,
+                    sponsored=done.sponsored,
+                    earned_wei=done.earned_wei,
                     credits_wei=chain.token.balance_of(account),
                     invitation=member.invitation or None,
                     address=account,
@@ -386,10 +397,10 @@ class HostedNetwork:
         self._rpc().request(operator_api.REVOKE, invitation)
 
     def backup(self, file: str | Path) -> None:
-        """Save the whole network in a new file. A running one stops meanwhile, which costs nobody a deadline.
+        """Save the network's keys, people, members, collections, models and credits in a new file, while it goes on.
 
-        The file holds the host's keys and all data, without encryption. Whoever restores it is the owner again, and has
-        the owner's jobs and campaigns.
+        The file holds voices and keys without encryption, and whoever restores it is the owner. It has no chain, so a
+        job that is running does not go on after a restore.
         """
         path = Path(file).absolute()
         self._require_network()
@@ -398,29 +409,31 @@ class HostedNetwork:
         if not path.parent.is_dir() or path.is_relative_to(self._folder.path):
             expected = f"a file in an existing folder outside {self._folder.path}"
             raise HydraError(f"cannot write the backup to {path}", expected=expected)
-        with self._locked():
-            self._session.report(Busy("waiting for the backup"))
-            self._finish_withdrawals()
-            was_running = supervisor.stop(self._folder.record_file)
-            try:
-                write_backup(self._folder, path)
-            finally:
-                if was_running:
-                    self._start_process()
+        refuse_newer(self._folder)
+        running = supervisor.find(self._folder.record_file, str)
+        if running and not running.details and not awaits_migration(self._folder.path):
+            record = self._current_record()
+        else:
+            with self._locked():
+                migration.migrate(self._folder, self._session.report)
+                record = load_record(self._folder)
+        tidy_collections(self._folder)  # so that no collection's examples repeat what was withdrawn from another
+        write_backup(self._folder, record, path, self._session.report)
 
     # The people on the page
 
     def people(self) -> list[PersonStatus]:
         """List the people who have joined the page. Raises HydraError if the network is not running."""
         self._require_running()
-        totals = _count_contributions(self._chain().history)
-        ledger_file = next((self._folder.path / HostService.PAGE).glob("nodes/*/*/ledgers/*.sqlite"), None)
+        totals = self._current_record().totals()
         people = []
-        with self._people() as book, BrowserLedger.opened(ledger_file) as ledger:
+        with contextlib.ExitStack() as stack, self._people() as book:
+            ledgers = [stack.enter_context(BrowserLedger.opened(each)) for each in self._folder.path.glob(TAB_LEDGERS)]
             for each in book.everybody():
-                work = ledger.statement(each.account.lower()).account
-                given = totals.items[each.account], work.samples, work.is_banned
-                people.append(PersonStatus(each.number, each.name, each.state, *given, each.invitation))
+                work = [ledger.statement(each.account.lower()).account for ledger in ledgers]
+                trained = sum(one.samples for one in work), any(one.is_banned for one in work)
+                items = totals.get(each.account, Credits()).items
+                people.append(PersonStatus(each.number, each.name, each.state, items, *trained, each.invitation))
         return people
 
     def confirm_people(self, *names: str) -> list[str]:
@@ -480,18 +493,58 @@ class HostedNetwork:
     # Starting
 
     def _restore(self, file: Path) -> None:
-        if self._folder.exists():
-            remedy = f"move {self._folder.path} away; if the network runs, first stop it with: hydra-node host stop"
-            raise HydraError("this home already hosts a network", remedy=remedy)
-        self._session.report(Busy("waiting for the backup to be unpacked"))
-        restore_backup(file, self._folder)
+        was_running = supervisor.stop(self._folder.record_file)
+        try:
+            is_merged = restore_backup(file, self._folder, self._session.report)
+        except HydraError:
+            if was_running:
+                self._start_process()
+            raise
         self._session.note(
-            "warning: whoever you have removed since this backup is back, and revoked or replaced links work again; "
-            "see `hydra-node host status` and `hydra-node people list`, and repeat what you did"
+            "the backup is merged into this home's network, which has lost nothing newer"
+            if is_merged
+            else "warning: whoever you have removed since this backup is back, and revoked or replaced links work "
+            "again; see `hydra-node host status` and `hydra-node people list`, and repeat what you did"
         )
 
+    def _repair(self, *, new_chain: bool) -> None:
+        """Migrate an earlier release's files, and set the owner's damaged databases aside, unless all is running."""
+        folder, home = self._folder, self._session.config.home
+        if not folder.exists():
+            return
+        running = supervisor.find(folder.record_file, str)
+        if new_chain or not running or running.details or awaits_migration(folder.path):
+            supervisor.stop(folder.record_file)
+            migration.migrate(folder, self._session.report)
+        if new_chain:
+            self._session.confirm("Replace the network's chain? Running jobs end, and everything else stays.")
+            prepare_chain(folder, ON_REQUEST)
+        label = hosted_url.label_of(folder.identity().public_key)  # other networks' files are not the host's business
+        files = [each for top in ("accounts", "reviews") for each in (home / top).rglob(f"{label}*.sqlite")]
+        if damaged := list(filter(database.is_damaged, files)):
+            background.stop(self._session.node_folder, lambda each: each.rank is Rank.SERVICE)
+            supervisor.stop(folder.record_file)  # the organizer's page has them open
+            for file in damaged:
+                database.discard_if_damaged(file)
+
+    def _note_new_chain(self, first_nonce: int) -> None:
+        """Tell the owner if the chain is no longer the one whose record had this `first_nonce`."""
+        record = ChainRecord.load(self._folder.chains_file)
+        if record.first_nonce != first_nonce:
+            background.stop(self._session.node_folder, lambda each: each.until_idle)  # it serves the former chain
+            self._session.note(
+                f"the network has a new chain in place of its last one, because {record.replaced_because}. People, "
+                "members, links, collections, models and the record of credits are kept. Jobs that were running have "
+                f"ended, and the next number is {record.jobs_before + 1}"
+            )
+
+    def _continue_collections(self) -> None:
+        if any(not each.state.is_closed for each in self._folder.collections.all()):
+            for failure in continue_collections(self._session):
+                self._session.note(f"warning: {failure}")
+
     def _finish_withdrawals(self) -> None:
-        """Erase what was withdrawn since the running host last did so, to keep it out of backups."""
+        """Erase what was withdrawn since the running host last did so, or it would stay until the next start."""
         if not any(self._folder.collections.set_aside.glob("*/*")):
             return
         try:
@@ -500,12 +553,6 @@ class HostedNetwork:
                 erase_withdrawn(self._folder, lambda campaign: awaits_scores(self._chain(), campaign))
         except (HydraError, OSError) as error:
             self._session.note(f"warning: copies of withdrawn items may remain until the next start: {error}")
-
-    def _prepare_collections(self) -> None:
-        """Mend the owner's review database."""
-        from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
-
-        ReviewLedger.of(self._session.config.home, self._chain()).discard_if_damaged()
 
     def _translate_page(self, translation: Translation) -> None:
         file = self._folder.translation_file
@@ -636,6 +683,9 @@ class HostedNetwork:
     def _state(self) -> HostState:
         return msgspec.convert(self._rpc().request(operator_api.STATE), HostState)
 
+    def _current_record(self) -> ChainRecord:
+        return ChainRecord.load(self._folder.chains_file).updated(self._chain().history)
+
     def _book(self) -> MemberBook:
         return MemberBook.load(self._folder.members_file)
 
@@ -674,34 +724,3 @@ class HostedNetwork:
             has_own_certificate=reach.serves_phones_directly(options),
             name=self._book().invitation_names().get(invitation.number, ""),
         )
-
-
-@dataclass(frozen=True, slots=True)
-class _Contributions:
-    """Totals by account, for members and for the people on the page.
-
-    Attributes:
-        samples: The training samples for which it has been paid.
-        items: The items of data that it has submitted and revealed.
-        earned_wei: The rewards that it has claimed for both.
-        sponsored: The jobs and campaigns that it has opened.
-    """
-
-    samples: Counter[str]
-    items: Counter[str]
-    earned_wei: Counter[str]
-    sponsored: Counter[str]
-
-
-def _count_contributions(history: EventStore) -> _Contributions:
-    """Add up a network's whole history."""
-    totals = _Contributions(Counter(), Counter(), Counter(), Counter())
-    rates = {each.job_id: each.terms.rate_per_sample for each in history.find(events.TrainingOpened)}
-    for claimed in history.find(events.Claimed):
-        totals.earned_wei[claimed.account] += claimed.amount
-        if rate := rates.get(claimed.job_id):
-            totals.samples[claimed.account] += claimed.amount // rate
-    for revealed in history.find(events.Revealed):
-        totals.items[revealed.contributor] += revealed.item_count
-    totals.sponsored.update(each.sponsor for each in history.find(events.JobOpened))
-    return totals

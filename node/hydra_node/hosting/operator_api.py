@@ -33,6 +33,7 @@ class HostState(msgspec.Struct, frozen=True, kw_only=True):
         waiting_for: The services that are not ready.
         failures: Why any of them has exited.
         organizer_failure: Why the organizer's page has exited, or "". The network works without that page.
+        campaign_failure: Why an open collection cannot get its next campaign, or "".
         computers: The state of each current member's computer, and of each browser tab that trains.
         slowed: The names of the members that have used up their share of the host's time or disk.
     """
@@ -45,5 +46,6 @@ class HostState(msgspec.Struct, frozen=True, kw_only=True):
     waiting_for: tuple[HostService, ...]
     failures: tuple[str, ...]
     organizer_failure: str
+    campaign_failure: str = ""
     computers: list[Computer]
     slowed: tuple[str, ...]

@@ -21,6 +21,7 @@ from hydra_node.hosting import forwarding, reach, treasury
 from hydra_node.hosting.certificate import ensure_certificate
 from hydra_node.hosting.folder import LOOPBACK, HostFolder
 from hydra_node.hosting.members import MemberBook
+from hydra_node.hosting.recovery.chain_record import ChainRecord
 from hydra_node.system import allocator, logs, processes
 from hydra_node.system.routes import mdns
 
@@ -62,7 +63,14 @@ def main() -> None:
     try:
         with contextlib.suppress(KeyboardInterrupt, CancelledError), PeopleStore.opened(folder.people_file) as book:
             operator = treasury.wallet_of(folder).for_host(folder.identity().public_key)
-            people = HostedPeople(book, partial(_find_code, folder.members_file), operator, folder.collections)
+            people = HostedPeople(
+                book,
+                partial(_find_code, folder.members_file),
+                operator,
+                folder.collections,
+                folder.owner_account(),
+                ChainRecord.load(folder.chains_file).first_registry,
+            )
             members = forwarding.members_route(folder.identity().public_key, int(folder.forwarding_file.read_bytes()))
             run_gateway(Client(on_event=_print), gateway_options(folder), people, [members]).wait()
     except HydraError as error:

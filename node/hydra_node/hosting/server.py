@@ -27,7 +27,16 @@ from hydra_node.devnet.embedded.store import ChainDatabase
 from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people.store import PeopleStore
-from hydra_node.hosting import cancellation, forwarding, reach, services, sleep, treasury, upkeep
+from hydra_node.hosting import (
+    cancellation,
+    forwarding,
+    migration,
+    reach,
+    services,
+    sleep,
+    treasury,
+    upkeep,
+)
 from hydra_node.hosting.clock import TICK_SECONDS, PausingProducer, SavedTime
 from hydra_node.hosting.ended_jobs import EndedJobs
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
@@ -36,7 +45,9 @@ from hydra_node.hosting.member_api import MAX_GAS, MemberApi, MemberBudget, Meth
 from hydra_node.hosting.members import GroupMember, HostService, MemberBook
 from hydra_node.hosting.operator_api import ALLOW, INVITE, REMOVE, REVOKE, STATE, HostState
 from hydra_node.hosting.reach import NetworkSurvey
-from hydra_node.hosting.services import OrganizerPage, ServiceProcess
+from hydra_node.hosting.recovery import replacement
+from hydra_node.hosting.recovery.chain_record import ChainRecord
+from hydra_node.hosting.services import NextCampaigns, OrganizerPage, ServiceProcess
 from hydra_node.hosting.treasury import OPERATOR, Treasury
 from hydra_node.p2p.address import ANY_IPV4, default_route_host, is_dualstack, is_loopback, is_public, local_hosts
 from hydra_node.p2p.admission import MemberEntry, MemberFilter, Membership
@@ -114,17 +125,18 @@ class ComputerReports:
 
 async def run(folder: HostFolder) -> None:
     """Host the network in `folder` until canceled, and create it first if it is new."""
-    treasury.require_this_release(folder)  # before anything is written, so that its own release can still open it
+    replacement.refuse_newer(folder)  # before anything is written, so that its own release can still open it
+    await asyncio.to_thread(migration.migrate, folder, lambda event: log.info("%s", event))
+    record = await asyncio.to_thread(replacement.prepare_chain, folder)
+    await asyncio.to_thread(services.discard_damaged_databases, folder)
     options = folder.options()
     identity = folder.identity()
     operator = Identity.from_seed(folder.access(OPERATOR).secret)
     async with contextlib.AsyncExitStack() as stack:
-        # 1. Open the chain. In a new one, the treasury owns all ether.
-        database = stack.enter_context(contextlib.closing(ChainDatabase.open(folder.path / "chain")))
-        chain = EvmChain.open(
-            database, HOSTED_CHAIN, int(time.time()), {treasury.account_of(folder): treasury.TREASURY_WEI}
-        )
-        saved_time = SavedTime(folder.path / "chain" / "time")
+        # 1. Open the chain, or begin one.
+        database = stack.enter_context(contextlib.closing(ChainDatabase.open(folder.chain_folder)))
+        chain = EvmChain.open(database, HOSTED_CHAIN, int(time.time()), replacement.genesis(folder, record))
+        saved_time = SavedTime(folder.chain_folder / "time")
         validator = to_canonical_address(ServiceProcess(folder, HostService.VALIDATOR).account)
         producer = PausingProducer(chain, treasury.account_of(folder), validator, saved_time, saved_time.read())
 
@@ -172,6 +184,7 @@ class RunningHost:
         self._reports = ComputerReports()
         self._services = {service: ServiceProcess(folder, service) for service in HostService}
         self._organizer_page = OrganizerPage(folder)
+        self._next_campaigns = NextCampaigns(folder)
         self._trusted_api = EthApi(self.producer)
         self._member_api = EthApi(self.producer, MAX_GAS)
         self._last_survey: NetworkSurvey | None = None
@@ -190,6 +203,8 @@ class RunningHost:
         """
         funds = await asyncio.to_thread(Treasury, self._folder, repairs_outbox=True)
         deployment = await asyncio.to_thread(funds.deploy)
+        replacement.continue_numbers(self.producer.chain, deployment, ChainRecord.load(self._folder.chains_file))
+        await asyncio.to_thread(replacement.note_deployment, self._folder)
         self._contracts = (funds, deployment)
         book = self._book
         for each in self._services.values():
@@ -198,7 +213,8 @@ class RunningHost:
         await asyncio.to_thread(funds.fund_members, deployment, *map(book.named, HostService))
         client = ChainClient(funds.rpc, deployment, state_dir=self._folder.run_folder)
         processes = [self._organizer_page.run(), *(each.run() for each in self._services.values())]
-        processes.append(upkeep.keep_collections_tidy(self._folder, client))
+        processes.append(upkeep.keep_in_order(self._folder, client))
+        processes.append(self._next_campaigns.run(client))
         processes.append(EndedJobs(self._folder, client, lambda: self._book).run())
         async with in_background(*processes, sleep.stay_awake_while_needed(self.producer.chain, client)):
             await cancellation.enforce_removals(self.producer.chain, lambda: self._book, client, funds.sender)
@@ -403,6 +419,7 @@ class RunningHost:
             waiting_for=tuple(service for service, each in self._services.items() if not each.is_ready),
             failures=tuple(each.failure for each in self._services.values() if each.failure),
             organizer_failure=self._organizer_page.failure,
+            campaign_failure=self._next_campaigns.failure,
             computers=self._reports.computers(self._book, time.time()),
             slowed=tuple(member.name for member in self._book.current if member.key in slowed),
         )

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import psutil
 
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc import hosted_url
@@ -22,13 +23,15 @@ from hydra_node.chain.rpc.greeting import HostResources
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.member_keys import MemberKeys
 from hydra_node.devnet.services import environment_for
+from hydra_node.errors import HydraError
 from hydra_node.hosting import reach
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import HostService
 from hydra_node.hosting.treasury import OPERATOR
 from hydra_node.p2p.identity import Identity
+from hydra_node.roles.sponsor.rounds import needs_next_campaign
 from hydra_node.session import config as settings
-from hydra_node.system import filesystem, supervisor
+from hydra_node.system import database, filesystem, supervisor
 from hydra_node.system.memory import MEMORY_SHARE
 from hydra_node.system.processes import python_command
 
@@ -40,6 +43,7 @@ CREDITS = 50_000_000
 The validator stakes half, which is enough for any job, and keeps the rest for the bonds that it may have to post.
 """
 CHECK_SECONDS = 0.25
+NEXT_CAMPAIGN_SECONDS = 10.0
 FIRST_RETRY_SECONDS = 1.0
 MAX_RETRY_SECONDS = 60.0
 MAX_REPAIR_SECONDS = 86_400.0
@@ -54,10 +58,31 @@ def spare_resources(folder: HostFolder, client: ChainClient) -> HostResources:
     """
     free = shutil.disk_usage(folder.path).free
     for file in (folder.path / HostService.VALIDATOR).glob("nodes/*/*/reserved/*/[0-9]*"):
-        with contextlib.suppress(FileNotFoundError, ValueError):  # the validator skips such a file too
+        # The validator skips a damaged file too, and one for a job on a former chain.
+        with contextlib.suppress(FileNotFoundError, ValueError, RevertedError):
             if not client.escrow.job(int(file.name)).ended_at:
                 free -= int(file.read_bytes())
     return HostResources(memory=int(MEMORY_SHARE * psutil.virtual_memory().total), disk=max(0, free))
+
+
+def discard_damaged_databases(folder: HostFolder) -> None:
+    """Move the damaged databases of a host's stopped services aside. Blocking.
+
+    None of them has anything that the chain and the collections lack, apart from what is under way.
+    """
+    for home in (*HostService, "treasury", "run"):
+        for file in (folder.path / home).rglob("*.sqlite"):
+            database.discard_if_damaged(file)
+
+
+async def _until_owner_has_joined(folder: HostFolder) -> None:
+    """Return once the owner's settings name this host, at the port that it has now."""
+    host = folder.access(OPERATOR)
+    while True:
+        access = hosted_url.access_in(settings.saved(folder.path.parent).get("rpc", ""))
+        if access is not None and access.host_key == host.host_key and host.addresses[0] in access.addresses:
+            return
+        await asyncio.sleep(CHECK_SECONDS)  # another process writes those settings
 
 
 @dataclass(kw_only=True)
@@ -123,15 +148,8 @@ class OrganizerPage(SupervisedProcess):
 
     async def run(self) -> None:
         """Keep the organizer's dashboard running until canceled, once the host's owner has joined the network."""
-        while not self._has_owner_joined():  # noqa: ASYNC110  another process writes the owner's settings
-            await asyncio.sleep(CHECK_SECONDS)
+        await _until_owner_has_joined(self.folder)
         await super().run()
-
-    def _has_owner_joined(self) -> bool:
-        """Return whether the owner's settings name this host, at the port that it has now."""
-        access = hosted_url.access_in(settings.saved(self.folder.path.parent).get("rpc", ""))
-        host = self.folder.access(OPERATOR)
-        return access is not None and access.host_key == host.host_key and host.addresses[0] in access.addresses
 
     def _start(self) -> supervisor.Child:
         command = python_command("-m", "hydra_node.dashboard", str(self.folder.path))
@@ -141,6 +159,48 @@ class OrganizerPage(SupervisedProcess):
 
     def _has_said_ready(self, _child: supervisor.Child) -> bool:
         return supervisor.find(self.folder.organizer_file, str) is not None
+
+
+@dataclass
+class NextCampaigns:
+    """Runs `hydra_node.hosting.recovery.next_campaigns` whenever a collection of the host in `folder` needs a campaign.
+
+    Attributes:
+        failure: Why that has last failed, until no collection needs one.
+    """
+
+    folder: HostFolder
+    failure: str = ""
+
+    async def run(self, client: ChainClient) -> None:
+        """Watch the collections and the chain of `client` until canceled."""
+        await _until_owner_has_joined(self.folder)
+        while True:
+            await asyncio.sleep(MAX_RETRY_SECONDS if self.failure else NEXT_CAMPAIGN_SECONDS)
+            try:
+                self.failure = await self._open() if await asyncio.to_thread(self._is_due, client) else ""
+            except (HydraError, OSError) as error:
+                self.failure = f"a collection cannot get its next campaign: {error}"
+            if self.failure:
+                log.warning("%s", self.failure)
+
+    def _is_due(self, client: ChainClient) -> bool:
+        unclosed = [each for each in self.folder.collections.all() if not each.state.is_closed]
+        if unclosed:
+            client.history.refresh()
+        owner = self.folder.owner_account()
+        return any(needs_next_campaign(client.history, each, owner) for each in unclosed)
+
+    async def _open(self) -> str:
+        command = python_command("-m", "hydra_node.hosting.recovery.next_campaigns")
+        log_file, environment = self.folder.run_folder / "campaigns.log", environment_for(self.folder.path.parent)
+        child = supervisor.start("opening a campaign", command, log_file, environment=environment, outlives=False)
+        try:
+            while child.process.poll() is None:  # noqa: ASYNC110  a thread that waits could not be canceled
+                await asyncio.sleep(CHECK_SECONDS)
+        finally:
+            await asyncio.to_thread(child.stop)
+        return str(child.failure("the host stopped it")) if child.process.returncode else ""
 
 
 @dataclass

@@ -5,6 +5,7 @@ import logging
 from typing import NoReturn
 
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.errors import HydraError
 from hydra_node.system import power
@@ -21,16 +22,12 @@ async def stay_awake_while_needed(chain: EvmChain, client: ChainClient) -> NoRet
         chain: The host's chain, which is read only to notice a new block.
         client: A connection to that chain.
     """
-    first_open = 1  # all jobs and campaigns with lower numbers have ended
     is_needed = False
     checked_block = None
 
     def has_open_job() -> bool:
-        nonlocal first_open
-        count = client.escrow.job_count()
-        while first_open <= count and client.escrow.job(first_open).ended_at:
-            first_open += 1
-        return first_open <= count
+        client.history.refresh()
+        return bool(running_jobs(client.history))
 
     with power.stay_awake(lambda: is_needed):
         while True:

@@ -7,14 +7,13 @@ from eth_typing import Address
 from eth_utils.address import to_canonical_address
 
 from hydra_node.chain.amounts import ETHER, HYDRA_TOKEN
-from hydra_node.chain.contracts import deploy, releases
+from hydra_node.chain.contracts import deploy
 from hydra_node.chain.contracts.plan import Parameters, Profile
-from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
+from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.errors import HydraError
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import GroupMember
 from hydra_node.system.filesystem import private_directory
@@ -41,31 +40,19 @@ PARAMETERS = Parameters(
 )
 
 
-def account_of(folder: HostFolder) -> Address:
+def address_of(folder: HostFolder) -> str:
     """Return the address of a hosted network's treasury, which deploys the contracts and hands out credits."""
-    return to_canonical_address(wallet_of(folder).for_host(folder.identity().public_key).address)
+    return wallet_of(folder).for_host(folder.identity().public_key).address
 
 
-def require_this_release(folder: HostFolder) -> None:
-    """Raise HydraError if a different release of Hydra has created the hosted network in `folder`.
-
-    The network's contracts cannot be upgraded, so the folder is left unchanged. To go on with that network, or to let
-    its members claim their pay, the owner must run the release that created it.
-    """
-    if not folder.deployment_file.exists():
-        return
-    deployment = Deployment.load(folder.deployment_file)
-    if not releases.is_of_this_release(deployment):
-        raise HydraError(
-            f"{deployment.mismatch().what}. Its jobs, data, credits and unclaimed pay are unchanged",
-            remedy="install that release to go on with it, or to let members claim their pay and export their results; "
-            f"or, {_how_to_begin_anew(folder)}",
-        )
+def account_of(folder: HostFolder) -> Address:
+    """Return the treasury's `address_of` as the 20 bytes by which py-evm knows it."""
+    return to_canonical_address(address_of(folder))
 
 
-def _how_to_begin_anew(folder: HostFolder) -> str:
-    commands = "hydra-node host stop; hydra-node config unset rpc; hydra-node config unset deployment"
-    return f"to host a new network with new credits, run: {commands}; then move {folder.path} away"
+def parameters_for(operator: str) -> Parameters:
+    """Return the parameters with which the treasury at the address `operator` deploys a hosted network's contracts."""
+    return Parameters(PARAMETERS.profile, **PARAMETERS.overrides, operator=operator)
 
 
 def wallet_of(folder: HostFolder) -> Wallet:
@@ -86,21 +73,11 @@ class Treasury:
         self.sender = Sender(self.rpc, wallet_of(folder), state_dir, repairs_outbox=repairs_outbox)
 
     def deploy(self) -> Deployment:
-        """Deploy the contracts if the network is new, and return their addresses.
-
-        Raises HydraError if they were deployed before but the chain no longer has them.
-        """
+        """Deploy the contracts if the chain is new, and return their addresses."""
         file = self.folder.deployment_file
-        if not file.exists():
-            parameters = Parameters(PARAMETERS.profile, **PARAMETERS.overrides, operator=self.sender.address)
-            return deploy.deploy(self.rpc, self.sender, file, parameters)
-        deployment = Deployment.load(file)
-        try:
-            deployment.check(self.rpc)
-        except InvalidDeploymentError:  # deploying again would give the same addresses, and so hide the loss
-            what = "the chain does not have this network's contracts, balances and jobs"
-            raise HydraError(what, remedy=f"restore a backup; or, {_how_to_begin_anew(self.folder)}") from None
-        return deployment
+        if file.exists():
+            return Deployment.load(file)
+        return deploy.deploy(self.rpc, self.sender, file, parameters_for(self.sender.address))
 
     def fund_members(self, deployment: Deployment, *members: GroupMember) -> None:
         """Give new members the tokens with which they start, and ether for gas.
@@ -112,7 +89,9 @@ class Treasury:
             # Only a transaction of its own lowers an account's ether, whereas a permit lets others move its credits.
             # The transactions are counted last, so that they include any that has lowered the balance.
             lacking_gas = GAS_WEI - self.rpc.balance_of(member.account)
-            has_sent = int(self.rpc.request("eth_getTransactionCount", member.account, "pending"), 16) > 0
-            if lacking_gas > 0 and not has_sent:
+            first, latest = (
+                self.rpc.request("eth_getTransactionCount", member.account, at) for at in ("0x0", "pending")
+            )
+            if lacking_gas > 0 and first == latest:
                 grants[member.account] = deploy.Funds(lacking_gas, member.welcome_wei)
         deploy.fund(self.sender, deployment, grants)

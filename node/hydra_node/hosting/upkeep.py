@@ -1,4 +1,4 @@
-"""Keep a host's collections in order: erase every copy of what was withdrawn, and mend a damaged record."""
+"""Keep a host's folder in order: erase withdrawn items and needless copies, mend records, and note credits."""
 
 import asyncio
 import logging
@@ -6,17 +6,22 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
 from hydra_node.hosting.folder import HostFolder
+from hydra_node.hosting.recovery.chain_record import ChainRecord
 from hydra_node.ipfs.blockstore.erasure import erase
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.roles.participant.withdrawals import withdrawn_from
+from hydra_node.roles.sponsor.rounds import running_campaigns
 
 INTERVAL_SECONDS = 10.0
-_STORES = ("nodes/*/*/store", "host/*/nodes/*/*/store")  # the owner's and the services', within the owner's home
+_SERVICES_STORES = "*/nodes/*/*/store"
+_STORES = ("nodes/*/*/store", f"host/{_SERVICES_STORES}")  # the owner's and the services', within the owner's home
 
 _log = logging.getLogger(__name__)
 
@@ -39,7 +44,9 @@ def erase_withdrawn(folder: HostFolder, is_being_scored: Callable[[int], bool]) 
     withdrawn, kept = set[str](), set[str]()
     for collection in folder.collections.all():
         uploads = collection.uploads()
-        may_erase = any(each.withdrawn for each in uploads) and not is_being_scored(collection.terms.campaign)
+        may_erase = any(each.withdrawn for each in uploads) and not any(
+            map(is_being_scored, collection.state.campaigns)
+        )
         for upload in uploads:
             (withdrawn if upload.withdrawn and may_erase else kept).add(upload.received.payload)
         if examples := collection.state.examples:
@@ -57,13 +64,51 @@ def block_stores(folder: HostFolder) -> list[BlockStore]:
 def awaits_scores(client: ChainClient, campaign: int) -> bool:
     """Return whether a campaign's time for submissions is over, and its result is not final yet. Blocking."""
     client.history.refresh()
+    if not client.history.latest(JobOpened, job_id=campaign):  # it was on a former chain
+        return False
     job = job_state(client.history, campaign)
     return not job.ended_at and client.history.now >= job.work_end
 
 
-async def keep_collections_tidy(folder: HostFolder, client: ChainClient) -> None:
-    """Tidy the collections and erase at intervals, until canceled. A node may fetch an item just as it is withdrawn."""
-    steps = partial(tidy_collections, folder), partial(erase_withdrawn, folder, partial(awaits_scores, client))
+def release_scored(folder: HostFolder, history: EventStore, released: set[str]) -> None:
+    """Delete the services' copies of uploads that no campaign will score any more, and add their CIDs to `released`.
+
+    The collections have them. A member who has sponsored a campaign fetches its data from the validator, so that stays.
+    """
+    done, needed = set[str](), set[str]()
+    owner, collections = folder.owner_account(), folder.collections.all()
+    history.refresh()
+    for collection in collections:
+        is_owners = all(each.sponsor == owner for each in collection.state.rounds)
+        running = running_campaigns(history, collection)
+        for upload in collection.uploads():
+            is_done = is_owners and upload.submitted and not upload.awaits_result(running)
+            (done if is_done else needed).add(upload.received.payload)
+        if examples := collection.state.examples:
+            needed.add(examples.payload)
+    if payloads := done - needed - released:
+        for store in folder.path.glob(_SERVICES_STORES):
+            erase(BlockStore(store), list(map(Cid.parse, payloads)))
+        released |= payloads
+
+
+def copy_credits(folder: HostFolder, history: EventStore) -> None:
+    """Copy the credits and the latest job's number out of the chain, which may be lost at any time. Blocking."""
+    history.refresh()
+    record = ChainRecord.load(folder.chains_file)
+    if (updated := record.updated(history)) != record:
+        updated.save(folder.chains_file)
+
+
+async def keep_in_order(folder: HostFolder, client: ChainClient) -> None:
+    """Do all of the above at intervals, until canceled. A node may fetch an item just as it is withdrawn."""
+    history = await asyncio.to_thread(lambda: client.history)  # opening it asks the chain, which this loop serves
+    steps = (
+        partial(copy_credits, folder, history),
+        partial(tidy_collections, folder),
+        partial(erase_withdrawn, folder, partial(awaits_scores, client)),
+        partial(release_scored, folder, history, set()),
+    )
     while True:
         for step in steps:
             try:

@@ -17,7 +17,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import TypeVar
 
-from hydra_node.chain.events.rollbacks import HostRestoredError
+from hydra_node.chain.events.rollbacks import ChainReplacedError, HostRestoredError
 from hydra_node.chain.events.store import DamagedStoreError
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.chain.tx.sender import AccountBusyError
@@ -104,11 +104,14 @@ def is_disk_full(folder: Path) -> bool:
 async def retry_after_restore(work: Callable[[], Awaitable[T]]) -> T:
     """Run `work` and return its result. Start it over whenever a hosted network's chain is restored from a backup.
 
-    Such a restore undoes transactions, so whatever `work` has read from the chain may be false.
+    Such a restore undoes transactions, so whatever `work` has read from the chain may be false. If the host
+    has replaced its chain, ChainReplacedError is raised instead.
     """
     while True:
         try:
             return await work()
+        except* ChainReplacedError as replaced:
+            raise first_error(replaced) from None
         except* HostRestoredError:
             _log.warning("the host has restored an older backup; beginning again from its chain")
 

@@ -5,7 +5,7 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -14,7 +14,8 @@ from hydra_node.chain.amounts import parse_max_fee
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.contracts.lost_transactions import warn_of_restore
 from hydra_node.chain.contracts.verification import verify_contracts
-from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.contracts.welcome import fetch_deployment
+from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE
 from hydra_node.chain.tx.sender import Sender
@@ -24,10 +25,11 @@ from hydra_node.chain.wallet.password import Password, read_password
 from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Listener, Note
-from hydra_node.session.config import Config, saved
+from hydra_node.session.config import Config, saved, update
 from hydra_node.session.operation import Operation, Work
 from hydra_node.session.registry import ProcessRecord
 from hydra_node.system import filesystem
+from hydra_node.system.release import OtherReleaseError
 
 if TYPE_CHECKING:
     from hydra_node.p2p.admission import Membership
@@ -363,18 +365,23 @@ class Session:
             daemon: Whether requests wait out an outage of any length, as unattended work needs. Pass such a connection
                 to `start`, so that stopping the work ends the wait.
         """
-        url = self.endpoint()
-        chain = connect(
-            url,
-            self.deployment_file,
-            self.unlock() if signing else None,
-            self.accounts_folder,
+        open_chain = partial(
+            connect,
+            self.endpoint(),
+            wallet=self.unlock() if signing else None,
+            state_dir=self.accounts_folder,
             max_fee=self.max_fee,
             patience=math.inf if daemon else None,
             # Only the outbox tells which of its visitors a gateway has paid.
             repairs_outbox=daemon and not (self.node_folder / LEDGERS_FOLDER).exists(),
             only_to_withdraw=self.only_to_withdraw,
         )
+        try:
+            chain = open_chain(self.deployment_file)
+        except (InvalidDeploymentError, OtherReleaseError):
+            if not self._follow_new_chain():
+                raise
+            chain = open_chain(self.deployment_file)
         chain.drand_relays = self.config.drand
         if self.host_key is not None:
             warn_of_restore(chain.history)
@@ -384,6 +391,19 @@ class Session:
             _warn_unreported(chain.sender)
             chain.sender.before_use()
         return chain
+
+    def _follow_new_chain(self) -> bool:
+        """If the network's host has replaced its chain, save the new contracts' addresses, and return True."""
+        file = self.config.deployment
+        if self.host_key is None or file is None or file.parent.resolve() != self.networks_folder.resolve():
+            return False
+        deployment = fetch_deployment(self.config.rpc)
+        new_file = self.networks_folder / f"{deployment.fingerprint}.json"
+        deployment.save(new_file)
+        if hosted_url.key_in(saved(self.config.home).get("rpc", "")) == self.host_key:
+            update({"deployment": str(new_file)}, self.config.home)
+        self.reconfigure(deployment=new_file)
+        return True
 
     def _verify_once(self, chain: ChainClient) -> None:
         """Verify the deployment file, which could name a thief's contract as the one to approve tokens for."""

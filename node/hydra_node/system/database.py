@@ -5,16 +5,20 @@ more than this release knows. Files from before there were versions count none, 
 creates only what is missing.
 """
 
+import logging
 import sqlite3
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from hydra_node.errors import NewerFormatError
+from hydra_node.system import filesystem
 
 _BUSY_SECONDS = 30.0
 _RETRY_SECONDS = 0.01
+
+_log = logging.getLogger(__name__)
 
 
 def open_database(
@@ -77,6 +81,37 @@ def is_corruption(error: Exception) -> bool:
         return False
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT)  # text that is not UTF-8 has no code
     return code & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+
+
+def is_damaged(path: Path) -> bool:
+    """Return whether the SQLite file at `path` is damaged, which takes reading all of it.
+
+    Raises sqlite3.Error if that cannot be told, as when another process has locked the file.
+    """
+    try:
+        with closing(sqlite3.connect(path, timeout=_BUSY_SECONDS)) as db:
+            return bool(db.execute("PRAGMA quick_check(1)").fetchone() != ("ok",))
+    except sqlite3.DatabaseError as error:
+        if is_corruption(error):
+            return True
+        raise
+
+
+def discard_if_damaged(path: Path) -> bool:
+    """Move a damaged SQLite file aside, so that its next user begins a new one, and return whether it was damaged."""
+    if not (path.exists() and is_damaged(path)):
+        return False
+    _log.warning("%s is damaged, and is made anew", path)
+    for suffix in ("-wal", "-shm"):  # first, or a crash would leave them to the new file
+        filesystem.remove(path.with_name(path.name + suffix))
+    filesystem.replace(path, path.with_suffix(".damaged"))
+    return True
+
+
+def copy(path: Path, target: Path) -> None:
+    """Write a consistent copy of a SQLite file, which other processes may be changing, to `target`."""
+    with closing(sqlite3.connect(path, timeout=_BUSY_SECONDS)) as source, closing(sqlite3.connect(target)) as db:
+        source.backup(db)
 
 
 def enable_wal(db: sqlite3.Connection) -> None:

@@ -59,7 +59,7 @@ class Group:
                 return answer["commitment"]
 
         link = self.host.page_link()
-        return [asyncio.run(give(name)) for name in names]
+        return [asyncio.run(asyncio.wait_for(give(name), PATIENCE_SECONDS)) for name in names]
 
     def clips(self, *without):
         return {clip for commitment, clips in self.thanked.items() if commitment not in without for clip in clips}

@@ -11,42 +11,17 @@ import numpy as np
 import pytest
 
 from hydra_node.collection import record
-from hydra_node.collection.entries import ClipVote, Decided, Decision, Terms, Voted
+from hydra_node.collection.entries import ClipVote, Decided, Decision, Voted
 from hydra_node.collection.files import DamagedFileError
-from hydra_node.collection.folder import SET_ASIDE_SECONDS, Collection, CollectionClosedError, Collections
+from hydra_node.collection.folder import SET_ASIDE_SECONDS, CollectionClosedError, Collections
 from hydra_node.datasets import items
 from hydra_node.datasets.campaign_manifest import Correction
 from hydra_node.datasets.columns import Column
 from hydra_node.errors import NewerFormatError
-from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from tests.support.collections import SPEECH, contents, create, give, holds, reopened
 
-SPEECH = (Column("audio", "audio", shape=(32_000,)), Column("text", "text", "completion", shape=(99,)))
 CHAT = [{"role": "user", "content": "ẹ"}, {"role": "assistant", "content": "b"}]
 RANDOM = np.random.default_rng(0)
-
-
-def create(folder, columns=SPEECH):
-    names = dict.fromkeys(("network", "sponsor", "title", "license", "consent"), "x")
-    return Collections(folder).create(Terms(campaign=1, columns=columns, **names))
-
-
-def reopened(collection):
-    """Return the collection as another process sees it."""
-    return Collection(collection.path, collection.path.parent.parent / "withdrawn/1")
-
-
-def give(collection, text, person="ada", **options):
-    clip = np.random.default_rng(list(text.encode())).integers(-9000, 9000, 800, dtype=np.int16)
-    item = items.encode(SPEECH, {"audio": clip, "text": text})
-    return collection.receive([item], person, str(Cid.of(Multicodec.RAW, item)), RANDOM.bytes(32), **options), item
-
-
-def contents(collection):
-    return [collection.read(row) for upload in collection.uploads() for row in upload.rows]
-
-
-def holds(folder, text):
-    return any(text.encode() in each.read_bytes() for each in folder.rglob("*") if each.is_file())
 
 
 @pytest.mark.parametrize(
@@ -175,7 +150,7 @@ def test_a_newer_format_is_refused_before_anything_is_written(tmp_path, monkeypa
 
 WRITER = """
 import itertools, pathlib, sys
-from tests.unit.collection.test_folder import create, give
+from tests.support.collections import create, give
 collection = create(pathlib.Path(sys.argv[1]))
 for number in itertools.count():
     give(collection, f"{sys.argv[2]} {number}", sys.argv[2])

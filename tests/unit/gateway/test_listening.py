@@ -25,9 +25,9 @@ from hydra_node.roles.sponsor.campaigns.review import exchange, intake, votes
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
+from tests.support.collections import create
 from tests.support.events import FakeHistory
 from tests.support.reviews import account, deliver, select, write_recordings
-from tests.unit.collection.test_folder import create
 
 FIRST, SECOND = 2**32 + 1, 2**32 + 2
 MEMBERS = {

@@ -3,12 +3,10 @@
 import asyncio
 import contextlib
 import json
-from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from types import SimpleNamespace
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
@@ -16,13 +14,10 @@ from harness.scripted_person import PageRefusedError, ScriptedPerson
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data import uploads
-from hydra_node.gateway.people import relayer as people_relayer
 from hydra_node.gateway.people.access import AccessApi, GroupCode, HostedPeople
-from hydra_node.gateway.people.relayer import PeopleRelayer, largest_share
 from hydra_node.gateway.people.routes import PeopleDataApi
 from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.server import Gateway
-from hydra_node.protocol.campaigns.budget_queue import IntakeTotals
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.web import server as web_server
 from tests.support.items import array_view, raw_item
@@ -70,9 +65,9 @@ class Page:
 @pytest.fixture
 async def page(book: PeopleStore, tmp_path: Path) -> AsyncIterator[Page]:
     people = HostedPeople(book, {CODE: GroupCode(1, PLACES)}.get, Wallet.create(), MagicMock())
-    relayer = MagicMock(policy=lambda _: POLICY, prompts=lambda _: None)
-    relayer.submit.return_value = MagicMock(id="1", commitment=bytes(32))
-    gateway = Gateway(PeopleDataApi(relayer, book, tmp_path).routes(), access=AccessApi(people))
+    relayer = MagicMock(policy=lambda _: POLICY, prompts=AsyncMock(return_value=None))
+    relayer.submit.return_value = MagicMock(received=MagicMock(commitment="00" * 32))
+    gateway = Gateway(PeopleDataApi(relayer, MagicMock(), people, tmp_path).routes(), access=AccessApi(people))
     async with gateway.running("127.0.0.1", 0) as port, contextlib.AsyncExitStack() as stack:
         yield Page(port, relayer, stack)
 
@@ -121,28 +116,6 @@ def test_a_code_admits_a_set_number_and_a_removal_frees_no_place(book: PeopleSto
 def test_no_secret_or_key_is_in_a_persons_representation(book: PeopleStore) -> None:
     person = book.join("Ada", 1, 1)
     assert person.secret not in repr(person) and repr(person.key) not in repr(person)
-
-
-@pytest.mark.parametrize(("people", "share"), [(1, 2000), (2, 1000), (5, 400), (30, 100), (300, 100)])
-def test_one_person_leaves_room_for_the_others(people: int, share: int) -> None:
-    assert largest_share(1000, people) == share
-
-
-def test_single_items_of_one_person_leave_submissions_for_the_others(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The campaign takes fewer submissions than one person may give items."""
-    monkeypatch.setattr(people_relayer, "wanted_items", lambda *_: 10_000)
-    monkeypatch.setattr(people_relayer, "intake_of", lambda *_: IntakeTotals())
-    monkeypatch.setattr(people_relayer, "invited_items", lambda *_: Counter())
-    monkeypatch.setattr(people_relayer, "queued_items", lambda *_: 0)
-    monkeypatch.setattr("hydra_node.gateway.data.relayer.chain_name", lambda _: "chain")
-    relayer = PeopleRelayer(MagicMock(directory=tmp_path), MagicMock(), MagicMock(book=MagicMock(count=lambda: 30)))
-    monkeypatch.setattr(relayer, "_terms", lambda _: SimpleNamespace(max_submissions=500, max_total_items=20_000))
-
-    while relayer.room(1, "Eve"):
-        relayer._add(MagicMock(campaign=1, account="Eve", item_count=1))
-    assert relayer.room(1, "Ada") == 1000
 
 
 async def test_joining_takes_an_open_code_and_consent(page: Page, book: PeopleStore) -> None:

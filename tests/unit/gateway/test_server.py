@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import aiohttp
 import pytest
@@ -69,7 +69,9 @@ async def serving(policy: CampaignPolicy = POLICY, **options: Any) -> AsyncItera
         submission = MagicMock(id=str(next(numbers)), subnet=subnet)
         return MagicMock(submission=submission, payload=b"", authorization={"message": {}})
 
-    relaying = MagicMock(open_campaigns=lambda: {1: policy}, prompts=lambda _: None, draft=draft, submissions={})
+    relaying = MagicMock(
+        open_campaigns=lambda: {1: policy}, prompts=AsyncMock(return_value=None), draft=draft, submissions={}
+    )
     relaying.policy = partial(relayer.Relayer.policy, relaying)
     api = routes.PublicDataApi(relaying)
     async with (

@@ -10,7 +10,7 @@ from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.upkeep import erase_withdrawn, tidy_collections
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from tests.unit.collection.test_folder import SPEECH, create, give, holds, reopened
+from tests.support.collections import SPEECH, create, give, holds, recording, reopened
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def test_a_withdrawal_reaches_the_examples_of_a_later_campaign(folder):
 @pytest.mark.parametrize("reason", ["none", "being scored", "the sponsor's examples"])
 def test_withdrawn_blocks_stay_only_while_a_vote_may_need_them(folder, tmp_path, reason):
     collection = create(folder.path)
-    _, item = give(collection, "given")
+    item = recording("given")
     data, store = items.pack([item]), BlockStore(tmp_path / "nodes/a/b/store")
     cid = Cid.of(Multicodec.RAW, data)
     store.put(cid, data)

@@ -137,7 +137,7 @@ class ArrivalChecker:
             SandboxFailedError: The sandbox has failed. A submission is skipped once it has caused that a few times.
         """
         scheduler = self.scoring.scheduler
-        seen: set[int] = set()
+        seen: dict[int, str] = {}  # the contributor of each
         idle_seconds = MIN_IDLE_SECONDS
 
         def unseen() -> list[StoredSubmission]:
@@ -149,8 +149,10 @@ class ArrivalChecker:
 
         async with self.scoring.checking() as check:
             while waiting := unseen():
+                # The sandbox would take what somebody gives after a withdrawal for a copy of what was withdrawn.
+                have_withdrawn = {seen[each] for each in seen.keys() - {each.id for each in self.arrived()}}
                 for submission in waiting:
-                    if scheduler.is_memory_wanted:
+                    if scheduler.is_memory_wanted or submission.contributor in have_withdrawn:
                         return
                     is_due, started = self._is_due(submission), time.monotonic()
                     try:
@@ -159,7 +161,7 @@ class ArrivalChecker:
                         # A full disk is not the submission's fault, so it does not count against it.
                         self.failures[submission.id] += transient_cause(error) is not Cause.FULL_DISK
                         raise
-                    seen.add(submission.id)
+                    seen[submission.id] = submission.contributor
                     if is_due:
                         await self._save(found, submission)
                     else:

@@ -329,6 +329,8 @@ class CampaignJudge(Judge):
                 limits = {policy.reference: payload_limit(policy.view, MAX_REFERENCE)} if policy.reference else {}
                 if policy.prompts:
                     limits[policy.prompts.cid] = MAX_PROMPTS_BYTES
+                    if self._history.is_hosted:  # the host's page gives out the prompts of the campaign's collection
+                        policy = policy.replace(prompts=policy.prompts.replace(may_change=True))
                 for cid, limit in limits.items():
                     async for _ in read_chunks(host, Cid.parse(cid), limit, stall, []):
                         pass  # stored on disk only, since anyone can open campaigns

@@ -41,20 +41,25 @@ class AnsweredPrompts:
 
     def __init__(self, prompts: Prompts) -> None:
         self._prompts = prompts
-        self._by_account: dict[str, set[int | None]] = defaultdict(set)
+        self._by_account: dict[str, set[Item]] = defaultdict(set)
 
-    def find_faults(self, contributor: str, items: Sequence[Item], known: Sequence[str]) -> list[str]:
+    def find_faults(
+        self, contributor: str, items: Sequence[Item], known: Sequence[str], *, is_invited: bool
+    ) -> list[str]:
         """Return for each item of a submission why it is rejected as an answer, or "" if it is not.
 
-        An item is rejected if it answers no posted prompt, or one that the contributor has already answered. The
-        `known` reasons, one for each item, take precedence.
+        An item is rejected if it answers no posted prompt, or one that the contributor has already answered. Where the
+        prompts may change, an invited contributor may answer others too. The `known` reasons, one for each item, take
+        precedence, and must name every malformed item.
         """
         answered = self._by_account[contributor].copy()
+        takes_any = is_invited and self._prompts.may_change
         faults = list(known)
-        for place, prompt in enumerate(map(self._prompts.find, items)):
+        for place, item in enumerate(items):
             if faults[place]:
                 continue
-            if prompt is None:
+            prompt = self._prompts.prompt_in(item)
+            if not takes_any and self._prompts.find(item) is None:
                 faults[place] = rule.UNKNOWN_PROMPT
             elif prompt in answered:
                 faults[place] = rule.ALREADY_ANSWERED
@@ -62,7 +67,5 @@ class AnsweredPrompts:
         return faults
 
     def add(self, contributor: str, accepted: Iterable[Item]) -> None:
-        """Record the prompts that a contributor's `accepted` items answer, so that further answers to those are
-        rejected.
-        """
-        self._by_account[contributor].update(map(self._prompts.find, accepted))
+        """Record the prompts that a contributor's `accepted` items answer, so that further answers are rejected."""
+        self._by_account[contributor].update(map(self._prompts.prompt_in, accepted))

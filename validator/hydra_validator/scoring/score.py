@@ -209,8 +209,9 @@ class CampaignScorer:
             return score
         is_well_formed = np.array([self.view.is_well_formed(item) for item in entry.items])
         faults = ["" if each else MALFORMED for each in is_well_formed]
+        is_invited = entry.standing is not Standing.STRANGER
         if self.answered:
-            faults = self.answered.find_faults(entry.contributor, entry.items, faults)
+            faults = self.answered.find_faults(entry.contributor, entry.items, faults, is_invited=is_invited)
         if all(faults):
             zeros = (0,) * len(faults)
             return self.tally.add(replace(score, buckets=zeros, reasons=tuple(faults), anomaly=zeros), entry.items)
@@ -220,7 +221,6 @@ class CampaignScorer:
         reasons = np.array(faults, dtype=object)
         sound = reasons == ""
         rows = rows.take(sound[is_well_formed])
-        is_invited = entry.standing is not Standing.STRANGER
         verdicts = self.items.score(list(itertools.compress(entry.items, sound)), rows, is_invited=is_invited)
 
         # Put the verdicts back in the order of the submission.

@@ -44,6 +44,14 @@ class HostRestoredError(HydraError):
         )
 
 
+class ChainReplacedError(HostRestoredError):
+    """The network's host has begun a new chain. Beginning again takes a new connection, to the new contracts."""
+
+    def __init__(self) -> None:
+        what = "the host has replaced its chain, which has ended the jobs that were running"
+        HydraError.__init__(self, what, remedy="repeat the command or, in Python, make a new Client")
+
+
 def record_if_rolled_back(db: sqlite3.Connection, hash_of: Callable[[int], str | None], verified_block: int) -> None:
     """Record that the host has restored a backup, if the chain no longer has the block of the latest stored event.
 

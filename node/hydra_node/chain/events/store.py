@@ -190,6 +190,8 @@ class EventStore(EventIndex):
         if self.is_hosted:
             rollbacks.record_if_rolled_back(self._db, self._log.block_hash, unchanged)
             self.rollbacks = rollbacks.read(self._db)
+            if any(each.kept_block < 0 for each in self.rollbacks):  # not even the contracts' deployment is left
+                raise rollbacks.ChainReplacedError
         # A block that is still canonical vouches for those below it.
         if unchanged < self._progress().anchor and not self._is_same_chain():
             self._reset()

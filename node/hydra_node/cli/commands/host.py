@@ -38,6 +38,7 @@ ByAddressOption = Annotated[
 def start(
     options: Annotated[dict[str, Any], FlagsOf(HostOptions)],
     restore: Annotated[Path | None, typer.Option(help="Start from a file that `host backup` has written.")] = None,
+    new_chain: Annotated[bool, typer.Option("--new-chain", help="Replace a damaged chain. Running jobs end.")] = False,
     translation: Annotated[
         Path | None, typer.Option(help="JSON file with the page's words in another language.")
     ] = None,
@@ -53,7 +54,7 @@ def start(
 
     Example: hydra-node host start
     """
-    found = HostedNetwork(client).start(restore=restore, translation=translation, **options)
+    found = HostedNetwork(client).start(restore=restore, new_chain=new_chain, translation=translation, **options)
     _show_status(output, found, [])
     usable = [each for each in found.invitations if each.uses_left or each.places_left]
     if usable:
@@ -163,9 +164,9 @@ def remove(
 
 
 def backup(file: Annotated[Path, typer.Argument(help="File to create.")], client: Client, output: Output) -> None:
-    """Save the whole network in one file, to restore it or to move it.
+    """Save the network's keys, people, collections and models in one file, to restore it or to move it.
 
-    The host stops meanwhile, which costs nobody a deadline. To move it, run `host stop` first.
+    People can go on recording meanwhile. To move the network, run `host stop` first.
 
     Example: hydra-node host backup network.zip
     """

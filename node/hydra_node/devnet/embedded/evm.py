@@ -5,7 +5,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 from eth.abc import BlockHeaderAPI, ReceiptAPI, SignedTransactionAPI, StateAPI
 from eth.chains.base import Chain
@@ -43,6 +43,13 @@ class SealedBlock:
     receipts: Sequence[ReceiptAPI]
 
 
+class GenesisAccount(NamedTuple):
+    """An account as a new chain has it: its `balance` in wei, and the `nonce` of its first transaction."""
+
+    balance: int = 0
+    nonce: int = 0
+
+
 class _FixedFeeVM(PragueVM):
     """Ethereum's rules, except that the base fee does not follow demand."""
 
@@ -73,6 +80,7 @@ class EvmChain:
         self.head = chain.get_canonical_head()
         self._database = database
         self._chain = chain
+        self._overwrites: list[tuple[Address, int, int]] = []
         # Clients poll only the latest blocks. A larger cache would make a host's memory grow from job to job.
         self._cached_block = lru_cache(64)(self._read_block)
 
@@ -82,12 +90,13 @@ class EvmChain:
         database: ChainDatabase,
         chain_id: int,
         timestamp: int,
-        balances: Mapping[Address, int],
+        balances: Mapping[Address, int | GenesisAccount],
         *,
         shares_timestamps: bool = False,
     ) -> Self:
         """Open the chain in `database`, or create one that begins at this `timestamp` with these `balances` in wei.
 
+        An account that needs more than a balance is given as a `GenesisAccount`.
         With `shares_timestamps`, a block may have the same timestamp as its parent.
 
         Raises:
@@ -97,7 +106,10 @@ class EvmChain:
         rules: Any = Chain.configure("EmbeddedChain", vm_configuration=((0, vm),), chain_id=chain_id)
         if _CHAIN_ID_KEY not in database:
             header = {"difficulty": 0, "gas_limit": GAS_LIMIT, "timestamp": timestamp, "base_fee_per_gas": BASE_FEE}
-            state = {owner: {"balance": wei, "nonce": 0, "code": b"", "storage": {}} for owner, wei in balances.items()}
+            accounts = {
+                owner: GenesisAccount(each) if isinstance(each, int) else each for owner, each in balances.items()
+            }
+            state = {owner: each._asdict() | {"code": b"", "storage": {}} for owner, each in accounts.items()}
             rules.from_genesis(AtomicDB(database), header, state)
             database[_CHAIN_ID_KEY] = chain_id.to_bytes(8)
             database.commit()
@@ -141,6 +153,10 @@ class EvmChain:
         ancestors = PragueVM.get_prev_hashes(header.parent_hash, blocks) or ()
         return PragueVM.build_state(blocks.db, context, ChainContext(self.chain_id), ancestors)
 
+    def overwrite_storage(self, contract: Address, slot: int, value: int) -> None:
+        """Set a word of a contract's storage at the beginning of the next block, without any transaction."""
+        self._overwrites.append((contract, slot, value))
+
     def build(self, candidates: Sequence[SignedTransactionAPI], timestamp: int, budget: float) -> set[bytes]:
         """Mine the next block: execute the `candidates` in order, and commit the block with this `timestamp` to disk.
 
@@ -157,6 +173,8 @@ class EvmChain:
             parent_beacon_block_root=ZERO_HASH32,
         ).copy(base_fee_per_gas=BASE_FEE)
         vm = self._chain.get_vm(header)
+        while self._overwrites:
+            vm.state.set_storage(*self._overwrites.pop())
         deadline = time.monotonic() + budget
         tried: set[bytes] = set()
         mined = []

@@ -190,7 +190,7 @@ class BudgetedRelayer(Relayer):
         Raises:
             HydraError: The items are invalid, the campaign does not take them, or the budget is used up.
         """
-        new, payload = self._pack(campaign, found, account)
+        new, payload = self._pack(campaign, self.policy(campaign), found, account)
         link_key = self._link_key(campaign, account, redemption)
         admission = find_admission(self._history, campaign, account, link_key, policy=self.policy(campaign))
         lot = admission.lot(new.commitment, new.item_count)

@@ -110,18 +110,21 @@ class CampaignApi(ABC):
             return await self._upload(request)
 
     async def _campaigns(self, _request: web.Request) -> web.StreamResponse:
+        campaigns = [self._describe(*each) for each in self._relayer.open_campaigns().items()]
+        return web.json_response({"chain": self._describe_chain(), "campaigns": campaigns})
+
+    def _describe_chain(self) -> dict[str, Any]:
         client = self._relayer.client
-        chain = {
+        return {
             "chain_id": client.deployment.chain_id,
             "registry": client.submissions.address,
             "currency": msgspec.to_builtins(client.currency),
         }
-        campaigns = [self._describe(*each) for each in self._relayer.open_campaigns().items()]
-        return web.json_response({"chain": chain, "campaigns": campaigns})
 
     def _describe(self, number: int, policy: CampaignPolicy) -> dict[str, Any]:
         history = self._relayer.client.history
-        job = job_state(history, number)
+        campaign = self._relayer.campaign_of(number)
+        job = job_state(history, campaign)
         return {
             "title": policy.title,
             "instructions": policy.instructions,
@@ -139,10 +142,10 @@ class CampaignApi(ABC):
             "groups": [row._asdict() for row in campaign_coverage(policy)[: len(policy.wants) + MAX_SHOWN_CLASSES]],
             "max_items": uploads.max_items(policy),
             "items_wanted": policy.wanted_items(job.reward - job.validator_fee),
-            "items_submitted": intake_of(history, number).items,
-            "pay_seconds": self._relayer.pay_seconds(number),
+            "items_submitted": intake_of(history, campaign).items,
+            "pay_seconds": self._relayer.pay_seconds(campaign),
             "price_wei": str(policy.price_wei),
-            "seconds": self._relayer.commit_end(number) - self._relayer.now,
+            "seconds": self._relayer.commit_end(campaign) - self._relayer.now,
         }
 
     async def _examples(self, request: web.Request) -> web.StreamResponse:
@@ -167,7 +170,7 @@ class CampaignApi(ABC):
 
         async with self._readers:
             account, place = await asyncio.to_thread(self._reader, request, campaign)
-        prompts = self._relayer.prompts(policy)
+        prompts = await self._relayer.prompts(campaign, policy)
         if prompts is None:
             return web.json_response(None)
         counts = await self._relayer.counts(campaign, account, prompts)
@@ -179,7 +182,8 @@ class CampaignApi(ABC):
 
         The page uses this to move unsent answers from a closed campaign to one that has the same prompts.
         """
-        prompts = self._relayer.prompts(self._relayer.policy(int(request.match_info["campaign"])))
+        campaign = int(request.match_info["campaign"])
+        prompts = await self._relayer.prompts(campaign, self._relayer.policy(campaign))
         if prompts is None:
             raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
         hashes = await _read_list(request, list[str])
@@ -188,10 +192,10 @@ class CampaignApi(ABC):
         return web.json_response([indices.get(each) for each in hashes])
 
     async def _read_items(
-        self, policy: CampaignPolicy, body: bytearray, *, keep_personal_data: bool
+        self, campaign: int, policy: CampaignPolicy, body: bytearray, *, keep_personal_data: bool
     ) -> list[items.Item]:
         """Return the items of an upload, or else end the request with a list of the personal data in them."""
-        prompts = self._relayer.prompts(policy)
+        prompts = await self._relayer.prompts(campaign, policy)
         if policy.prompts is not None and prompts is None:  # they are loading, as after a restart
             raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
         rows = await asyncio.to_thread(uploads.parse, policy, body)

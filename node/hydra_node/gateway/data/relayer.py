@@ -215,6 +215,10 @@ class Relayer:
             raise RelayRefusedError(f"campaign {campaign} is not accepting data through this gateway")
         return policy
 
+    def campaign_of(self, number: int) -> int:
+        """Return the ID of the campaign behind one of the `open_campaigns`. On a public gateway, that is its number."""
+        return number
+
     def examples(self, policy: CampaignPolicy) -> list[Example]:
         """Return the example rows that the page shows for a campaign.
 
@@ -224,7 +228,7 @@ class Relayer:
             return []
         return examples_of(self._references, self._host.store, policy)
 
-    def prompts(self, policy: CampaignPolicy) -> Prompts | None:
+    async def prompts(self, _number: int, policy: CampaignPolicy) -> Prompts | None:
         """Return a campaign's prompts, such as the sentences to read aloud.
 
         Return None if it has none, or they are loading.
@@ -327,9 +331,11 @@ class Relayer:
 
     # Admission. These methods block.
 
-    def _pack(self, campaign: int, found: Sequence[items.Item], account: str) -> tuple[RelayedSubmission, bytes]:
+    def _pack(
+        self, campaign: int, policy: CampaignPolicy, found: Sequence[items.Item], account: str
+    ) -> tuple[RelayedSubmission, bytes]:
         """Validate items, and return their submission and its payload, without storing either. Raises HydraError."""
-        prepared = prepare_items(self.policy(campaign), found, "the submission")
+        prepared = prepare_items(policy, found, "the submission")
         revealed = prepared.reveal_args(str(unixfs.cid_of(prepared.payload)))
         opening = new_opening(self.client, campaign, account, revealed, SecretStore.new_salt())
         submission = RelayedSubmission(
@@ -348,8 +354,7 @@ class Relayer:
         The caller holds `_admission`. Raises RelayRefusedError.
         """
         # Deleting the submission would later delete the operator's own copy too.
-        is_own = any(each.cid == new.cid for each in self.submissions.values())
-        if not is_own and self._host.store.is_pinned(Cid.parse(new.cid)):
+        if self._holds_own_copy(new.cid):
             raise RelayRefusedError("the gateway already holds these items")
         # The data comes first. After a crash in between, a record without its data would be committed, and lose its
         # bond.
@@ -358,6 +363,10 @@ class Relayer:
         self.submissions = self.submissions | {new.id: new}  # other threads iterate without the lock
         self._observe(new, RelayStage.QUEUED)
         self._add(new)
+
+    def _holds_own_copy(self, cid: str) -> bool:
+        """Return whether the node stores a file for another reason than a submission of this gateway."""
+        return all(each.cid != cid for each in self.submissions.values()) and self._host.store.is_pinned(Cid.parse(cid))
 
     def _add(self, submission: RelayedSubmission) -> None:
         """Start to follow a stored submission. This is called once for each, also after a restart."""

@@ -137,7 +137,7 @@ class PublicDataApi(CampaignApi):
         sender = {"account": parse_address(query.account), "subnet": client_key(request)}
         policy = self._relayer.policy(query.campaign)
         async with self._turn(request), self._received(request, uploads.max_bytes(policy)) as body, self._workers:
-            found = await self._read_items(policy, body, keep_personal_data=query.keep_personal_data)
+            found = await self._read_items(query.campaign, policy, body, keep_personal_data=query.keep_personal_data)
             redemption = bytes.fromhex(query.redemption[2:])
             draft = await asyncio.to_thread(
                 self._budgeted.draft, query.campaign, found, redemption=redemption, **sender

@@ -60,12 +60,16 @@ class HostedPeople:
         find_code: Returns the open invitation with the untrusted secret from a scanned link, or None if there is none.
         operator: The host's account in the contracts, whose signature lets a person contribute to any campaign.
         collections: Where the host keeps what its people give.
+        owner: The account of the host's owner, whose collections get a further campaign when they need one.
+        first_registry: The address of the contract for submissions on the host's first chain.
     """
 
     book: PeopleStore
     find_code: Callable[[str], GroupCode | None]
     operator: Wallet
     collections: Collections
+    owner: str = ""
+    first_registry: str = ""
 
 
 class _Application(msgspec.Struct):

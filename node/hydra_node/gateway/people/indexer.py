@@ -1,36 +1,42 @@
 """Keep the page's review database, the host's collections and the chain in step with one another."""
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 
 from hydra_node.chain.bindings.events import Revealed, Revoked
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.collection.folder import TABLE_FILE, Collection, Collections
+from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns.review import indexing, intake, recording
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.table import write_table
 
 
-async def keep_indexed(client: ChainClient, ledger: ReviewLedger, collections: Collections) -> None:
+async def keep_indexed(
+    client: ChainClient, ledger: ReviewLedger, collections: Collections, on_change: Callable[[Collection], None]
+) -> None:
     """Until canceled, carry the sponsor's decisions to the page, and the chain's withdrawals to the collections.
 
     Each collection's table is written again whenever something has changed, also long after its campaign has ended.
+    Then `on_change` is called with the collection, in a thread.
     """
     seen: dict[int, object] = {}
     history = client.history
 
     def update(collection: Collection) -> None:
-        campaign = collection.terms.campaign
-        is_over = bool(job_state(history, campaign).ended_at)
-        events = [len(history.find(kind, job_id=campaign)) for kind in (Revealed, Revoked)]
-        version = (collection.state.entries, events, is_over)
-        if seen.get(campaign) != version or not (collection.path / TABLE_FILE).exists():
-            intake.add_submissions(ledger, history, campaign)
-            indexing.index(ledger, collection, is_over=is_over)
+        rounds.close_if_over(history, collection)
+        campaigns, running = collection.state.campaigns, rounds.running_campaigns(history, collection)
+        events = [len(history.find(kind, job_id=each)) for kind in (Revealed, Revoked) for each in campaigns]
+        version = (collection.state.entries, events, running)
+        if seen.get(collection.number) != version or not (collection.path / TABLE_FILE).exists():
+            for campaign in campaigns:
+                intake.add_submissions(ledger, history, campaign)
+            indexing.index(ledger, collection, running)
             recording.record_news(ledger, collection, has_votes=True)
             write_table(ledger, collection)
-            seen[campaign] = version
+            on_change(collection)
+            seen[collection.number] = version
 
     def update_all() -> None:
         for collection in collections.all():

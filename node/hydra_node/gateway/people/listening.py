@@ -11,7 +11,6 @@ from typing import Annotated, Any
 import msgspec
 from aiohttp import web
 
-from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.contracts.projection import running_jobs
@@ -23,9 +22,9 @@ from hydra_node.gateway.data.campaigns import MAX_WORKERS, PROMPT_SIDE
 from hydra_node.gateway.data.previews import preview_row
 from hydra_node.gateway.people.access import person_of, reload_person
 from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
-from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, download_policy, policy_source
+from hydra_node.protocol.campaigns.documents import download_policy, policy_source
+from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns.review import indexing, intake, recording, votes
 from hydra_node.roles.sponsor.campaigns.review.exchange import serve_votes
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewLedger
@@ -80,15 +79,15 @@ class ListeningApi:
             if opened.kind != Kind.CAMPAIGN or not job_state(history, campaign).started_at:
                 continue
             policy = await asyncio.to_thread(download_policy, self._host.ipfs, *policy_source(history, campaign))
-            delivery = intake.delivery_of(self._client, self._host, campaign, policy, self._ledger.collections)
-            if delivery.has_recordings:
-                await intake.receive_checks(self._client, self._host, delivery, self._ledger)
-                if collection := delivery.collection:
-                    await asyncio.to_thread(self._record_checks, collection)
+            collection = await asyncio.to_thread(self._ledger.collection, campaign)
+            delivery = intake.delivery_of(self._client, self._host, campaign, policy, collection)
+            if collection and delivery.has_recordings:
+                await intake.receive_checks(self._client, self._host, campaign, delivery, self._ledger)
+                await asyncio.to_thread(self._record_checks, collection)
         await asyncio.to_thread(self._discard_removed)
 
     def _record_checks(self, collection: Collection) -> None:
-        indexing.index(self._ledger, collection, is_over=False)
+        indexing.index(self._ledger, collection, rounds.running_campaigns(self._client.history, collection))
         recording.record_news(self._ledger, collection, has_votes=True)
 
     def _discard_removed(self) -> None:
@@ -105,7 +104,9 @@ class ListeningApi:
     def _answer(self, person: Person, asked: _Request) -> dict[str, Any]:
         person = reload_person(self._book, person)
         delivery = self._ledger.delivery(asked.campaign)
-        is_running = delivery is not None and not job_state(self._client.history, asked.campaign).ended_at
+        history, collection = self._client.history, self._ledger.collection(asked.campaign)
+        campaign = rounds.current_campaign(history, collection) if collection else asked.campaign
+        is_running = delivery is not None and campaign is not None and not job_state(history, campaign).ended_at
         may_listen = is_running and person.state is PersonState.CONFIRMED
         if asked.action is _Action.STATUS:
             return {"may_listen": may_listen, "dropped": self._dropped(asked.campaign, person.account)}
@@ -119,17 +120,19 @@ class ListeningApi:
         clip = votes.assign_clip(self._ledger, listener)
         if clip is None:
             return {}
-        payload = self._host.ipfs.cat(Cid.parse(clip.payload), items.MAX_PAYLOAD_BYTES, timeout=FETCH_TIMEOUT)
-        cells = items.parse(delivery.columns, items.unpack(payload)[clip.item])
+        item = delivery.read(clip.payload)[clip.item]
+        if not item:  # its file is damaged, and the listener would otherwise get it again and again
+            votes.cast_vote(self._ledger, listener, clip.ticket, ItemVerdict.SKIP)
+            return {}
+        cells = items.parse(delivery.columns, item)
         # A preview omits the columns of groups, such as the speaker's name.
         return {"ticket": clip.ticket, "cells": preview_row(delivery.columns, cells, PROMPT_SIDE)}
 
     def _dropped(self, campaign: int, account: str) -> list[dict[str, Any]]:
         """Return the latest of an account's clips that listeners or the sponsor have dropped, each with the reason."""
-        query = """SELECT submission, item, drop_reason FROM reviewed WHERE campaign = ? AND contributor = ?
+        query = """SELECT commitment, item, drop_reason FROM reviewed WHERE campaign = ? AND contributor = ?
             AND state = 'dropped' AND NOT is_withdrawn ORDER BY submission DESC, item LIMIT ?"""
         return [
-            {"commitment": f"0x{commit.commitment.hex()}", "item": item, "reason": reason}
-            for submission, item, reason in self._ledger.read(query, campaign, account, MAX_SHOWN_DROPS)
-            for commit in self._client.history.find(Committed, submission_id=submission)
+            {"commitment": f"0x{commitment.hex()}", "item": item, "reason": reason}
+            for commitment, item, reason in self._ledger.read(query, campaign, account, MAX_SHOWN_DROPS)
         ]

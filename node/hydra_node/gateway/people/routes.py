@@ -9,15 +9,18 @@ import asyncio
 import tempfile
 from collections import defaultdict
 from pathlib import Path
+from typing import Any
 
 import msgspec
 from aiohttp import web
 
 from hydra_node.gateway.data import uploads
 from hydra_node.gateway.data.campaigns import CampaignApi, CampaignNumber, Commitment, read_chunks
-from hydra_node.gateway.people.access import REMOVED, person_of, reload_person
+from hydra_node.gateway.people.access import REMOVED, HostedPeople, person_of, reload_person
+from hydra_node.gateway.people.offers import Offers, first_prompts_cid
 from hydra_node.gateway.people.relayer import PeopleRelayer
-from hydra_node.gateway.people.store import PeopleStore, PersonState
+from hydra_node.gateway.people.store import PersonState
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompt_assignment import PromptAssignment
 from hydra_node.web.server import parse_query
 
@@ -37,16 +40,42 @@ class PeopleDataApi(CampaignApi):
 
     Args:
         relayer: Submits the uploads to their campaigns.
-        book: The network's people.
+        offered: Knows what each collection keeps.
+        people: The network's people.
         scratch: The folder for the temporary files of uploads that wait for a worker.
     """
 
-    def __init__(self, relayer: PeopleRelayer, book: PeopleStore, scratch: Path) -> None:
+    def __init__(self, relayer: PeopleRelayer, offered: Offers, people: HostedPeople, scratch: Path) -> None:
         super().__init__(relayer)
         self._people_relayer = relayer
-        self._book = book
+        self._offers = offered
+        self._book = people.book
+        self._first_registry = people.first_registry
         self._scratch = scratch
         self._turns = defaultdict[str, asyncio.Lock](asyncio.Lock)  # by the secret of a link
+
+    def _describe_chain(self) -> dict[str, Any]:
+        # This page signs nothing. Phones only keep their unsent items under the address, so it must never change.
+        return super()._describe_chain() | {"registry": self._first_registry}
+
+    def _describe(self, number: int, policy: CampaignPolicy) -> dict[str, Any]:
+        collection = self._people_relayer.collection(number)
+        state = collection.state
+        return super()._describe(number, policy) | {
+            "prompts_cid": first_prompts_cid(state),
+            "prompts_version": state.prompt_changes,
+            "items_wanted": state.items_wanted,
+            "items_submitted": self._offers.kept(collection).total(),
+        }
+
+    async def _status(self, request: web.Request) -> web.StreamResponse:
+        async with self._readers:
+            status = await asyncio.to_thread(
+                self._people_relayer.status_of, request.match_info["id"], person_of(request)
+            )
+        if status is None:
+            raise web.HTTPNotFound(text="The gateway has no record of this submission.")
+        return web.json_response(status)
 
     def _account_of(self, request: web.Request) -> str:
         return person_of(request).account
@@ -58,7 +87,8 @@ class PeopleDataApi(CampaignApi):
     async def _admission(self, request: web.Request) -> web.StreamResponse:
         campaign = int(request.match_info["campaign"])
         most_at_once = self._relayer.policy(campaign).max_items
-        total = self._people_relayer.room(campaign, person_of(request).account)
+        async with self._readers:
+            total = await asyncio.to_thread(self._people_relayer.room, campaign, person_of(request).account)
         return web.json_response({"room": min(most_at_once, total), "total_room": total})
 
     async def _upload(self, request: web.Request) -> web.StreamResponse:
@@ -75,9 +105,11 @@ class PeopleDataApi(CampaignApi):
                         raise web.HTTPForbidden(text=REMOVED)
                     spool.seek(0)
                     body = bytearray(await asyncio.to_thread(spool.read))
-                    found = await self._read_items(policy, body, keep_personal_data=query.keep_personal_data)
-                    submission = await asyncio.to_thread(self._people_relayer.submit, query.campaign, found, person)
-        return web.json_response({"id": submission.id, "commitment": f"0x{submission.commitment.hex()}"})
+                    found = await self._read_items(
+                        query.campaign, policy, body, keep_personal_data=query.keep_personal_data
+                    )
+                    upload = await asyncio.to_thread(self._people_relayer.submit, query.campaign, found, person)
+        return web.json_response({"id": upload.received.commitment, "commitment": f"0x{upload.received.commitment}"})
 
     async def _withdraw(self, request: web.Request) -> web.StreamResponse:
         query, person = parse_query(request, _WithdrawalQuery), person_of(request)

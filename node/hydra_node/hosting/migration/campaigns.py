@@ -93,7 +93,7 @@ def find_campaigns(folder: HostFolder, past: OldHistory) -> Iterator[OldCampaign
     results = {each.job_id: each.result.evidence_cid for each in past.find(events.RoundSettled)}
     terms = {each.job_id: each.terms for each in past.find(events.CampaignOpened)}
     standing = {each.payload for found in uploads.values() for each in found if not each.withdrawn_at}
-    heir = host_files.owner_account(folder) if host_files.is_of_0_5(folder) else ""
+    heir = folder.owner_account() if host_files.is_of_0_5(folder) else ""
     for number, offered in terms.items():
         job = jobs[number]
         is_closed = bool(job.ended_at or job.canceled_at or 0 < job.work_end <= past.now)

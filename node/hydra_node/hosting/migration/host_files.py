@@ -14,7 +14,6 @@ import msgspec
 from msgspec.structs import replace
 
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Listener, Notice
 from hydra_node.hosting.folder import HostFolder, HostOptions
@@ -28,11 +27,6 @@ _PLACES = 50  # for people on the page, as in a new invitation; 0.5 did not coun
 def is_of_0_5(folder: HostFolder) -> bool:
     """Return whether Hydra 0.5 has created the network in a host's folder."""
     return release.series_of(Deployment.load(folder.deployment_file).release) == (0, 5)
-
-
-def owner_account(folder: HostFolder) -> str:
-    """Return the account with which the owner of the host in `folder` joins its network."""
-    return Wallet.from_key(folder.secret("wallet/owner")).for_host(folder.identity().public_key).address
 
 
 def convert(folder: HostFolder, report: Listener) -> None:

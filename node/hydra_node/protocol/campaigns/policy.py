@@ -61,12 +61,13 @@ class PinnedModel(Document, frozen=True, kw_only=True):
     size: Annotated[int, Meta(ge=0, le=MAX_MODEL_BYTES)]  # bytes of all files
 
 
-class PostedPrompts(Document, frozen=True, kw_only=True):
+class PostedPrompts(Document, frozen=True, kw_only=True, omit_defaults=True):
     """The entry of a campaign's policy that locates its prompts, such as the sentences that contributors read aloud."""
 
     columns: tuple[str, ...]  # the names of those that the sponsor supplies
     cid: Annotated[str, Meta(max_length=128)]  # of the prompts, packed like a submission
     count: Annotated[int, Meta(ge=1, le=items.MAX_ITEMS)]
+    may_change: bool = False  # whether invited contributors may also answer later prompts, of which no policy tells
 
 
 def check_prompt_columns(columns: Sequence[Column], supplied: Collection[str]) -> None:

@@ -38,11 +38,13 @@ class Prompts:
         view: All columns of the campaign.
         names: The names of the columns that the sponsor supplies.
         posted: The distinct prompts, each encoded as an item with only those columns.
+        may_change: Whether the sponsor may give further prompts to invited contributors, as on a host's page.
     """
 
     view: RowView
     names: tuple[str, ...]
     posted: tuple[Item, ...]
+    may_change: bool = False
 
     @classmethod
     def of(cls, view: RowView, names: Sequence[str], answers: Iterable[Item]) -> Self:
@@ -130,7 +132,9 @@ def download_prompts(ipfs: IpfsClient, policy: CampaignPolicy, timeout: float | 
     declared = policy.prompts
     assert declared is not None
     packed = ipfs.cat(Cid.parse(declared.cid), MAX_PROMPTS_BYTES, timeout=timeout)
-    prompts = Prompts(policy.view, declared.columns, items.unpack(packed, max_items=declared.count))
+    prompts = Prompts(
+        policy.view, declared.columns, items.unpack(packed, max_items=declared.count), declared.may_change
+    )
     distinct = len(set(prompts.posted))
     # A prompt is known by its index, so a repeated one would have two, and its answers would be counted for only one.
     if distinct != declared.count:

@@ -8,6 +8,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state, no_such_job, opening_event, phase_of, wrong_kind
 from hydra_node.chain.contracts.projection import projection_of
@@ -59,7 +60,10 @@ def kind_of(client: ChainClient, number: int) -> Kind:
     require_type("number", number, int)
     if not 1 <= number <= client.escrow.job_count():
         raise no_such_job(number)
-    return client.escrow.job(number).kind
+    try:
+        return client.escrow.job(number).kind
+    except RevertedError:  # a host's new chain goes on with the numbers of the one that it has replaced
+        raise no_such_job(number) from None
 
 
 def require_job(client: ChainClient, number: int, kind: Kind) -> None:

@@ -12,8 +12,7 @@ import msgspec
 
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.verification import verify
-from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
+from hydra_node.chain.contracts.welcome import fetch_deployment
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import greeting, host_connection
 from hydra_node.chain.rpc.client import Rpc
@@ -30,7 +29,6 @@ from hydra_node.system import release
 from hydra_node.system.terminal import quote
 
 CONNECT_SECONDS = 6.0
-WELCOME_SECONDS = 120.0  # a whole class may be joining, and each newcomer is funded by a transaction
 TRUST_NOTICE = """\
 The host controls this network completely. Its credits record who gave what, and are not money. The host can:
 - read all data and models on it, and see your name, your IP address and when you are online
@@ -103,16 +101,7 @@ def apply_for_membership(link: InvitationLink, wallet: Wallet, name: str) -> tup
     if reply.refusal is not None:
         raise NotAMemberError(reply.refusal)
 
-    rpc = Rpc(access.url, chain_id=HOSTED_CHAIN, retry_timeout=WELCOME_SECONDS)
-    try:
-        deployment = Deployment.from_decoded(rpc.request(greeting.WELCOME))
-    except msgspec.ValidationError:
-        raise InvalidDeploymentError("the host has sent an invalid list of contracts") from None
-    # Otherwise, its user could be told to send real funds to an account whose view of the chain the host controls.
-    if deployment.chain_id != HOSTED_CHAIN:
-        raise InvalidDeploymentError("the host claims to run a public chain", remedy="do not use this link")
-    verify(rpc, deployment)
-    return access, ChainClient(rpc, deployment)
+    return access, ChainClient(Rpc(access.url, chain_id=HOSTED_CHAIN), fetch_deployment(access.url))
 
 
 def require_permission_to_sponsor(session: Session) -> None:

@@ -82,7 +82,7 @@ def _uploads_of(lineage: Lineage, collections: Collections | None) -> dict[RowOr
     if collections is None or not lineage.origins:
         return {}
     require_migrated(collections)
-    states = {(each.terms.network, each.terms.campaign): each.state for each in collections.all()}
+    states = {(each.terms.network, at): each.state for each in collections.all() for at in each.state.campaigns}
     known = ((each, states.get((each.network, each.campaign))) for each in lineage.origins)
     return {each: upload for each, state in known if state and (upload := state.with_submission(each.submission))}
 

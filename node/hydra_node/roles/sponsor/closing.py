@@ -2,9 +2,9 @@
 
 from functools import partial
 
-from hydra_node.chain.bindings.events import Committed
 from hydra_node.events import Busy
 from hydra_node.roles.participant.own_host import own_collections
+from hydra_node.roles.sponsor.rounds import waiting_uploads
 from hydra_node.session.session import Session
 from hydra_node.system import supervisor
 from hydra_node.system.terminal import pluralize
@@ -20,15 +20,14 @@ def close_collection(session: Session, campaign: int) -> None:
     """
     collections = own_collections(session.config.home, session.host_key)
     collection = collections and collections.get(campaign)
-    if not collection:
+    if not collection or campaign < collection.state.campaigns[-1]:  # a later campaign goes on with it
         return
     collection.close()
     history = session.signer.history
 
     def count_waiting() -> int:
         history.refresh()
-        committed = {event.commitment.hex() for event in history.find(Committed, job_id=campaign)}
-        return sum(not each.withdrawn and each.received.commitment not in committed for each in collection.uploads())
+        return len(waiting_uploads(history, collection))
 
     def has_fewer_than(count: int) -> bool:
         return count_waiting() < count

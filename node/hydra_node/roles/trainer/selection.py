@@ -25,6 +25,7 @@ from hydra_node.chain.contracts.lifecycle import job_state, training_terms
 from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.enums import State
+from hydra_node.chain.events.rollbacks import ChainReplacedError
 from hydra_node.compute.data.samples import InvalidSamplesError
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import check_first_gradient
@@ -249,6 +250,8 @@ class JobFinder:
                 await updates.next(self._urgency(), tick=TICK_SECONDS)
                 # Trying jobs out takes as long as their sponsors like, and ends in locking stake.
                 chosen = None if reason else await race(self._first_suitable(), self._until_paused())
+            except ChainReplacedError:
+                raise
             except HydraError as error:
                 # A follower's earlier jobs still need this process.
                 if not self.options.follow or transient_cause(error):

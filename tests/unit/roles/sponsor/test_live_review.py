@@ -21,10 +21,10 @@ from hydra_node.roles.sponsor.campaigns.review import display, indexing, intake
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
+from tests.support.collections import create
 from tests.support.events import FakeHistory
 from tests.support.ipfs.files import import_file
 from tests.support.reviews import account, deliver, score, select, write_recordings, write_rows
-from tests.unit.collection.test_folder import create
 
 FIRST, SECOND, THIRD = (2**32 + number for number in (1, 2, 3))
 
@@ -163,7 +163,7 @@ async def test_a_collection_from_a_backup_gets_nothing_that_only_the_review_reme
     texts: Delivery, ledger: ReviewLedger, tmp_path: Path
 ) -> None:
     ledger.write("UPDATE submissions SET needs_no_score = 1", [()])
-    indexing.index(ledger, create(tmp_path / "host", texts.columns), is_over=False)
+    indexing.index(ledger, create(tmp_path / "host", texts.columns), running=[1])
     assert not ledger.read("SELECT 1 FROM submissions WHERE is_stored OR needs_no_score")
     host, restored = Mock(), dataclasses.replace(texts, host_folder=str(tmp_path / "host"))
     await intake.store_payloads(host, restored, ledger, (), print, is_final=True)

@@ -53,7 +53,7 @@ def flagged(delivery: Delivery, ledger: ReviewLedger) -> list[int]:
 
 def kept(delivery: Delivery, ledger: ReviewLedger) -> dict[int, tuple[int, ...]]:
     manifest, _ = select(delivery, ledger)
-    return {submission_number(entry.submission): entry.accepted for entry in manifest.entries}
+    return {submission_number(entry.submission, delivery.campaign): entry.accepted for entry in manifest.entries}
 
 
 async def test_a_flag_removes_nothing_but_personal_data_is_withheld(

@@ -6,10 +6,11 @@
 import asyncio
 import math
 from bisect import bisect_left
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts import actions
@@ -78,6 +79,39 @@ _ITEMS_PER_CREDIT = 4
 _AUDIO_BYTES_PER_SECOND = 2 * SAMPLE_RATE
 
 
+class CampaignInputs(NamedTuple):
+    """What a sponsor brings to a campaign.
+
+    Attributes:
+        policy: Its description, still without what `plan_campaign` decides.
+        wanted: The number of items to pay for.
+        item_bytes: The expected size of an item.
+    """
+
+    policy: CampaignPolicy
+    examples: Sequence[Item]
+    prompts: Prompts | None
+    wanted: int
+    item_bytes: float
+
+
+class PlannedCampaign(NamedTuple):
+    """A campaign that is ready to be opened, with the name and the files of each of its scoring `models`, by role."""
+
+    policy: CampaignPolicy
+    offer: Offer
+    terms: CampaignTerms
+    inputs: CampaignInputs
+    models: Mapping[str, tuple[str, Mapping[str, Path]]]
+
+    def publish(self, ipfs: IpfsClient) -> CampaignPolicy:
+        """Add the campaign's models, prompts and examples to IPFS, and return the policy that names them. Blocking."""
+        pinned = {role: add_model(ipfs, *model) for role, model in self.models.items()}
+        posted = self.inputs.prompts.publish(ipfs) if self.inputs.prompts else None
+        packed = str(ipfs.add(items.pack(self.inputs.examples))) if self.inputs.examples else ""
+        return self.policy.replace(reference=packed, prompts=posted, models=pinned)
+
+
 def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:
     """Open a data campaign on chain, once the sponsor has agreed to its terms, and return its ID.
 
@@ -117,57 +151,69 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
 
     # 2. If an equal request has opened a campaign, follow that one.
     client = session.signer
-    inputs = ("reference", "prompts", "encoder", "language_model")
+    paths = ("reference", "prompts", "encoder", "language_model")
     chosen = {"details": False, "license_name": "" if policy.license == default_license else policy.license}
-    key = request_key(request, client.currency, *inputs, reference=identity, prompts=prompt_source, **chosen)
+    key = request_key(request, client.currency, *paths, reference=identity, prompts=prompt_source, **chosen)
     resumed = resume_opening(session, key)
     if resumed:
         session.run(partial(resume, session, number=resumed, wait=wait))
         return resumed
 
     # 3. Choose the checks, the limits and the price, and ask the sponsor.
+    inputs = CampaignInputs(policy.replace(wants=wants), examples, prompts, wanted, item_bytes)
+    planned = plan_campaign(session, request, inputs, session.note)
+    _note_reference(session, planned.policy, examples, has_prompts=bool(request.prompts))
+    _confirm(session, planned.policy, planned.offer, planned.terms)
+
+    # 4. Publish the inputs, escrow the reward, and follow the campaign.
+    def publish(ipfs: IpfsClient, report: Listener) -> int:
+        number = escrow_reward(client, ipfs, planned.publish(ipfs), planned.offer, planned.terms, key=key)
+        details = {"campaign": number, "reward_wei": planned.offer.reward, "resumed": False}
+        report(Notice(f"campaign {number} is open", Topic.CAMPAIGN_CREATED, job=number, details=details))
+        return number
+
+    return open_and_follow(session, publish, wait=wait)
+
+
+def plan_campaign(
+    session: Session, request: CampaignRequest, inputs: CampaignInputs, note: Callable[[str], None]
+) -> PlannedCampaign:
+    """Choose a campaign's scoring models, limits and price, and tell `note` what stays unchecked."""
+    client, view, examples, wanted = session.signer, inputs.policy.view, inputs.examples, inputs.wanted
     session.report(Busy("fetching the models that check contributions"))
-    languages, models = reference.plan_checks(session.note, view, examples, request)
+    languages, models = reference.plan_checks(note, view, examples, request)
     require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
     empty = Capacity(view, len(examples), request.max_submissions or 0, request.max_items or 0, sizes)
     if session.host_key:
-        capacity = plan_for_host(fetch_host_resources(session), request, empty, wanted, item_bytes)
+        capacity = plan_for_host(fetch_host_resources(session), request, empty, wanted, inputs.item_bytes)
     else:
         capacity = plan_capacity(empty, wanted, request.window, client.ceilings)
-    is_invited_only = needs_invitations(request, empty, len(prompts or ()), examples)
+    is_invited_only = needs_invitations(request, empty, len(inputs.prompts or ()), examples)
     offer, terms = quote_campaign(client, request, capacity, wanted, is_invited_only=is_invited_only)
     decided = {
         "max_items": terms.max_items,
         "usual_item_bytes": capacity.usual_item_bytes,
         "price_wei": terms.price,
-        "wants": wants,
         "languages": languages,
-        "reference_counts": count_reference(view, wants, examples),
+        "reference_counts": count_reference(view, inputs.policy.wants, examples),
     }
-    policy = CampaignPolicy.from_fields(**policy.to_dict() | decided)
-    _note_reference(session, policy, examples, has_prompts=bool(request.prompts))
-    _confirm(session, policy, offer, terms)
+    return PlannedCampaign(
+        CampaignPolicy.from_fields(**inputs.policy.to_dict() | decided), offer, terms, inputs, models
+    )
 
-    # 4. Publish the inputs, escrow the reward, and follow the campaign.
-    def publish(ipfs: IpfsClient, report: Listener) -> int:
-        pinned = {role: add_model(ipfs, *model) for role, model in models.items()}
-        posted = prompts.publish(ipfs) if prompts else None
-        packed = str(ipfs.add(items.pack(examples))) if examples else ""
-        published = policy.replace(reference=packed, prompts=posted, models=pinned)
-        number = escrow_reward(client, ipfs, published, offer, terms, key=key)
-        details = {"campaign": number, "reward_wei": offer.reward, "resumed": False}
-        report(Notice(f"campaign {number} is open", Topic.CAMPAIGN_CREATED, job=number, details=details))
-        return number
 
-    async def open_and_follow(report: Listener) -> int:
-        async with WalletNode(session).shared(client) as host:
+def open_and_follow(session: Session, publish: Callable[[IpfsClient, Listener], int], *, wait: bool) -> int:
+    """Start the sponsor's node, let `publish` open a campaign with it, and `follow` that one. Return its ID."""
+
+    async def work(report: Listener) -> int:
+        async with WalletNode(session).shared(session.signer) as host:
             number = await asyncio.to_thread(publish, host.ipfs, report)
             await follow(session, host, report, number, wait=wait)
         return number
 
     session.report(Busy("waiting for the campaign to be opened"))
-    return session.run(open_and_follow)
+    return session.run(work)
 
 
 def _estimate_items(

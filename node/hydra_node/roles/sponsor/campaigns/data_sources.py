@@ -17,6 +17,7 @@ from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.participant.own_host import is_own_host_down, readable_collections, require_migrated
 from hydra_node.roles.sponsor.campaigns.follow import resume, snapshot
 from hydra_node.roles.sponsor.campaigns.snapshots import CampaignFailedError, read_collection
+from hydra_node.roles.sponsor.rounds import current_campaign
 from hydra_node.session.session import Session
 
 
@@ -91,7 +92,9 @@ def look_up(session: Session, source: Source) -> str:
         return _ask_network(session, number)
     if session.has_network and not is_own_host_down(session):
         try:
-            return _ask_network(session, number, SCORES_PATIENCE_SECONDS)
+            session.signer.history.refresh()
+            if campaign := current_campaign(session.signer.history, collection):
+                return _ask_network(session, campaign, SCORES_PATIENCE_SECONDS)
         except CampaignFailedError:
             raise
         except (HydraError, sqlite3.DatabaseError) as error:

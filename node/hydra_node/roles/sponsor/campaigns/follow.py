@@ -8,6 +8,7 @@ from hydra_node.chain.bindings.events import JobEnded, Revealed
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards import RewardTree
 from hydra_node.chain.rpc import greeting
 from hydra_node.collection.folder import Collection
@@ -25,14 +26,21 @@ from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.job_files import pin_result
 from hydra_node.protocol.settlements import explain_missing_result
 from hydra_node.roles.participant.escrow import recovery_for
+from hydra_node.roles.participant.own_host import own_collections
 from hydra_node.roles.participant.withdrawals import find_withdrawn, manifest_without, network_name
+from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns.review import indexing, intake, recording
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.exchange import exchange_votes
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.screening import Screening
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review
-from hydra_node.roles.sponsor.campaigns.snapshots import CampaignFailedError, add_payloads, describe_left_out
+from hydra_node.roles.sponsor.campaigns.snapshots import (
+    CampaignFailedError,
+    add_payloads,
+    describe_left_out,
+    read_collection,
+)
 from hydra_node.roles.sponsor.escrow import collect_refund, hint_at_resuming, serve_inputs
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
@@ -59,6 +67,20 @@ async def resume(session: Session, report: Listener, number: int, *, wait: bool 
     """Start the sponsor's node, and call `follow` to wait for an open campaign's end and get its dataset's CID."""
     async with WalletNode(session).shared(session.signer) as host:
         return await follow(session, host, report, number, wait=wait)
+
+
+async def follow_collection(session: Session, report: Listener, number: int) -> Cid | None:
+    """Wait for the end of a campaign, and of any that take over its collection, and return the dataset's CID."""
+    history, collections = session.signer.history, own_collections(session.config.home, session.host_key)
+    collection = collections and collections.get(number)
+    if not collection:
+        return await resume(session, report, number)
+    await asyncio.to_thread(history.refresh)
+    while campaign := rounds.current_campaign(history, collection):
+        dataset = await resume(session, report, campaign)
+        if campaign == collection.state.campaigns[-1]:
+            return dataset
+    return await read_collection(session, report, collection)
 
 
 async def follow(session: Session, host: Host, report: Listener, number: int, *, wait: bool) -> Cid | None:
@@ -100,16 +122,25 @@ def review(session: Session, number: int) -> Review:
         HydraError: The wallet is not the campaign's sponsor, or the data is unavailable.
     """
     client = session.signer
-    job = client.escrow.job(number)
-    if job.sponsor != client.address:
-        raise HydraError(f"only its sponsor can review campaign {number}", remedy=f"see: hydra-node job show {number}")
     client.history.refresh()
+    ledger = ReviewLedger.of(session.config.home, client)
+    collection = ledger.collection(number)
     is_hosted = session.host_key is not None
     names: dict[str, str] = client.rpc.request(greeting.NAMES) if is_hosted else {}
+    campaign = rounds.current_campaign(client.history, collection) if collection else number
+    if collection and campaign is None:  # the host has replaced the chain that knew it
+        delivery = Delivery.of(collection, client.address, WalletNode(session).folder)
+        ledger.add_delivery(delivery)
+        _keep_in_step(ledger, collection, client.history)
+        session.run(lambda report: Screening(delivery, ledger, session.config.moderation, report).run())
+        return Review(delivery, ledger, names, is_hosted)
+    assert campaign is not None
+    if client.escrow.job(campaign).sponsor != client.address:
+        raise HydraError(f"only its sponsor can review campaign {number}", remedy=f"see: hydra-node job show {number}")
 
     async def fetch(report: Listener) -> Review:
         async with WalletNode(session).guest(client) as host:
-            received = await _receive(client, host, number, session.config, report)
+            received = await _receive(client, host, campaign, session.config, report)
         return Review(received.delivery, received.ledger, names, is_hosted)
 
     return session.run(fetch)
@@ -134,9 +165,11 @@ async def _build(client: ChainClient, host: Host, campaign: int, config: Config,
     policy, delivery, ledger, screened, scores = await _receive(client, host, campaign, config, report)
     # Withdrawn submissions are removed last, so that the manifest's `selection` does not depend on them.
     query = "SELECT submission FROM submissions WHERE campaign = ? AND is_withdrawn"
-    submissions = screened | {row["submission"] for row in await asyncio.to_thread(ledger.read, query, campaign)}
-    empty = await asyncio.to_thread(_empty_manifest, client, host, policy, scores)
-    manifest, left_out = await asyncio.to_thread(apply_review, ledger, campaign, submissions, empty)
+    submissions = screened | {
+        row["submission"] for row in await asyncio.to_thread(ledger.read, query, delivery.campaign)
+    }
+    empty = await asyncio.to_thread(_empty_manifest, client, host, policy, scores, delivery.collection)
+    manifest, left_out = await asyncio.to_thread(apply_review, ledger, delivery.campaign, submissions, empty)
     if not manifest.entries and not left_out:
         raise _failure(client, campaign, "nothing was accepted")
     reasons = describe_left_out(left_out)
@@ -187,13 +220,13 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
         raise _failure(client, campaign, lifecycle.end_reason(client.history, campaign))
     source = policy_source(client.history, campaign)
     policy = await asyncio.to_thread(download_policy, host.ipfs, *source, timeout=None)
-    delivery = intake.delivery_of(client, host, campaign, policy, ledger.collections)
     collection = None
     if ledger.collections:
         opening = (ledger.collections, client, host.ipfs, campaign, policy)
-        collection = await asyncio.to_thread(intake.open_collection, *opening)
-    await intake.receive_checks(client, host, delivery, ledger)
-    await asyncio.to_thread(_keep_in_step, ledger, collection, is_over=bool(has_ended))
+        collection = await asyncio.to_thread(rounds.open_collection, *opening)
+    delivery = intake.delivery_of(client, host, campaign, policy, collection)
+    await intake.receive_checks(client, host, campaign, delivery, ledger)
+    await asyncio.to_thread(_keep_in_step, ledger, collection, client.history)
 
     member = host.node.admission.own_entry if host.node.admission else None
     has_listeners = member is not None and member.account == delivery.sponsor and delivery.has_recordings
@@ -209,20 +242,20 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
             scores = await asyncio.to_thread(_store_result, host, campaign, result)
             await asyncio.to_thread(intake.add_scores, ledger, campaign, scores)
         await intake.store_payloads(host, delivery, ledger, revealed, report, is_final=result is not None)
-    await asyncio.to_thread(_keep_in_step, ledger, collection, is_over=bool(has_ended))
-    query = "SELECT submission, needs_no_score FROM submissions WHERE campaign = ? AND is_stored AND NOT is_withdrawn"
-    rows = await asyncio.to_thread(ledger.read, query, campaign)
-    stored = {submission for submission, needs_no_score in rows if needs_no_score or submission in revealed}
+    await asyncio.to_thread(_keep_in_step, ledger, collection, client.history)
+    query = "SELECT submission FROM submissions WHERE campaign = ? AND is_stored AND NOT is_withdrawn"
+    rows = await asyncio.to_thread(ledger.read, query, delivery.campaign)
+    stored = {submission for (submission,) in rows if collection or submission in revealed}
     await Screening(delivery, ledger, config.moderation, report).run()
     if collection and delivery.has_texts:
         await asyncio.to_thread(recording.record_news, ledger, collection)
     return _Received(policy, delivery, ledger, stored, scores)
 
 
-def _keep_in_step(ledger: ReviewLedger, collection: Collection | None, *, is_over: bool) -> None:
+def _keep_in_step(ledger: ReviewLedger, collection: Collection | None, history: EventStore) -> None:
     """On a host, give the review's database what the collection's record knows, and the record what is new."""
     if collection:
-        indexing.index(ledger, collection, is_over=is_over)
+        indexing.index(ledger, collection, rounds.running_campaigns(history, collection))
         intake.update_doubts(ledger, collection.terms.campaign)
         recording.record_news(ledger, collection)
 
@@ -260,7 +293,9 @@ def _failure(client: ChainClient, campaign: int, reason: str) -> CampaignFailedE
     )
 
 
-def _empty_manifest(client: ChainClient, host: Host, policy: CampaignPolicy, scores: Scores | None) -> Manifest:
+def _empty_manifest(
+    client: ChainClient, host: Host, policy: CampaignPolicy, scores: Scores | None, collection: Collection | None
+) -> Manifest:
     """Return the manifest of a campaign's dataset with its columns, terms and examples, but without any submission."""
     reference = None
     if policy.reference:
@@ -273,7 +308,7 @@ def _empty_manifest(client: ChainClient, host: Host, policy: CampaignPolicy, sco
         license=policy.license,
         consent=policy.consent,
         languages=policy.languages,
-        network=network_name(client),
+        network=collection.terms.network if collection else network_name(client),
         rule=scores.rule if scores else "",
         entries=(),
         groups=scores.groups if scores else (),

@@ -67,7 +67,7 @@ def screen_sentences(sentences: Sequence[str]) -> list[SentenceFinding | None]:
         toneless = _without_tones(text)
         applies = {
             SentenceFinding.NO_LETTERS: not any(map(str.isalpha, text)),
-            SentenceFinding.TOO_LONG: _SLOW_READER * reading_seconds(text) > audio.MAX_SECONDS,
+            SentenceFinding.TOO_LONG: is_too_long(text, audio.MAX_SECONDS),
             SentenceFinding.COPY: words in seen,
             SentenceFinding.ADDRESS: bool(_ADDRESS.search(text)),
             SentenceFinding.TAB: "\t" in text.strip(),
@@ -83,6 +83,11 @@ def screen_sentences(sentences: Sequence[str]) -> list[SentenceFinding | None]:
 def reading_seconds(sentence: str) -> float:
     """Estimate the seconds that reading `sentence` aloud takes. A careful reader may take twice as long."""
     return _PAUSE_SECONDS + _SECONDS_PER_SOUND * sum(map(_sounds_of, _without_tones(sentence)))
+
+
+def is_too_long(sentence: str, seconds: float) -> bool:
+    """Return whether a slow reader needs more than `seconds` for a sentence."""
+    return _SLOW_READER * reading_seconds(sentence) > seconds
 
 
 def clip_seconds(sentences: Sequence[str]) -> int:

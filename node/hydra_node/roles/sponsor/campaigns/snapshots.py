@@ -9,6 +9,7 @@ from hydra_node.collection.files import DamagedFileError
 from hydra_node.collection.folder import Collection
 from hydra_node.datasets import campaign_manifest, items
 from hydra_node.datasets.campaign_manifest import CheckResult, Manifest, ManifestEntry, Reference
+from hydra_node.datasets.lineage import Lineage
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Topic, with_progress
 from hydra_node.ipfs.ipld.cid import Cid
@@ -17,7 +18,7 @@ from hydra_node.roles.sponsor.campaigns.review import indexing, intake
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.screening import NO_MODEL, Screening
-from hydra_node.roles.sponsor.campaigns.review.submissions import apply_review
+from hydra_node.roles.sponsor.campaigns.review.submissions import IN_DATASET, apply_review
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system import filesystem
@@ -37,9 +38,8 @@ async def read_collection(session: Session, report: Listener, collection: Collec
     terms = collection.terms
     with filesystem.scratch_folder("hydra-") as scratch:
         ledger = ReviewLedger(scratch / "index.sqlite")
-        host_folder = str(collection.path.parent.parent)
-        delivery = Delivery(terms.campaign, terms.sponsor, str(scratch), terms.columns, terms.prompted, host_folder)
-        await asyncio.to_thread(indexing.index, ledger, collection, is_over=True)
+        delivery = Delivery.of(collection, terms.sponsor, scratch)
+        await asyncio.to_thread(indexing.index, ledger, collection, running=())
         await asyncio.to_thread(intake.update_doubts, ledger, terms.campaign)
         await Screening(delivery, ledger, NO_MODEL, report).find_personal_data()
         names = ("columns", "license", "consent", "languages", "network", "prompted")
@@ -59,6 +59,14 @@ async def read_collection(session: Session, report: Listener, collection: Collec
     text = f"dataset {cid}: {pluralize(len(manifest), 'item')}, from {collection.path}"
     report(Notice(text, Topic.DATASET_BUILT, job=terms.campaign, details={"cid": str(cid), "items": len(manifest)}))
     return cid
+
+
+def count_kept(collection: Collection) -> int:
+    """Return how many items of a collection are neither withdrawn nor left out by its review."""
+    with filesystem.scratch_folder("hydra-") as scratch:
+        ledger = ReviewLedger(scratch / "index.sqlite")
+        indexing.index(ledger, collection, running=())
+        return int(ledger.read("SELECT count(*) FROM reviewed WHERE state IN (?, ?)", *IN_DATASET)[0][0])
 
 
 def describe_left_out(left_out: Counter[str]) -> str:
@@ -112,11 +120,16 @@ def _without(entry: ManifestEntry, lost: set[int]) -> ManifestEntry:
 
 
 def _add_examples(host: Host, collection: Collection, report: Listener) -> Reference | None:
+    kept, lineage = read_examples(collection, report)
+    return Reference(host.ipfs.add(items.pack(kept), pin=False), len(kept), lineage) if kept else None
+
+
+def read_examples(collection: Collection, report: Listener) -> tuple[list[items.Item], Lineage]:
+    """Return the sponsor's examples in a collection, and who gave them. Each damaged one is left out with a warning."""
     examples = collection.state.examples
     if examples is None:
-        return None
+        return [], Lineage()
     found = [_read(collection, row, report) for row in examples.rows]
     kept = list(filter(None, found))
     origins = (origin for item, origin in zip(found, examples.lineage.row_origins(), strict=False) if item)
-    lineage = examples.lineage if kept == found else examples.lineage.of(examples.lineage.terms, origins)
-    return Reference(host.ipfs.add(items.pack(kept), pin=False), len(kept), lineage) if kept else None
+    return kept, examples.lineage if kept == found else examples.lineage.of(examples.lineage.terms, origins)

@@ -1,14 +1,12 @@
 """Read what a campaign has received, from its collection or a node's data directory. This needs no peer or wallet."""
 
-import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from hydra_node.collection.entries import StoredRow
-from hydra_node.collection.files import DamagedFileError
 from hydra_node.collection.folder import Collection, Collections
 from hydra_node.datasets import dates, images, items
 from hydra_node.datasets.columns import Column, Row
@@ -21,12 +19,22 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import FileWalk
 from hydra_node.protocol.campaigns.row_view import written_texts
 
-_log = logging.getLogger(__name__)
+_NUMBERS_PER_CAMPAIGN = 1_000_000
 
 
-def submission_number(submission_id: int) -> int:
-    """Convert a submission's ID on chain into its number within its campaign, which starts at 1."""
-    return submission_id % 2**32
+def submission_number(submission_id: int, reviewed: int) -> int:
+    """Convert a submission's ID on chain into its number in the review of the campaign or collection `reviewed`.
+
+    The numbers start at 1. In a collection's later campaigns, they begin with the campaign's ID, as in 3000017.
+    """
+    campaign, number = divmod(submission_id, 2**32)
+    return number if campaign == reviewed else campaign * _NUMBERS_PER_CAMPAIGN + number
+
+
+def submission_id_of(number: int, reviewed: int) -> int:
+    """Return the ID of the submission that has this number in a review. This is the inverse of `submission_number`."""
+    campaign, within = divmod(number, _NUMBERS_PER_CAMPAIGN)
+    return (campaign or reviewed) << 32 | within
 
 
 def groups_of(columns: Sequence[Column], cells: Mapping[str, Any]) -> list[str]:
@@ -49,11 +57,7 @@ class _StoredItems(Sequence[Item]):
         return len(self._rows)
 
     def __getitem__(self, index: Any) -> Any:
-        try:
-            return self._collection.read(self._rows[index])
-        except DamagedFileError as error:
-            _log.warning("%s", error)
-            return b""
+        return self._collection.read_intact([self._rows[index]])[0]
 
 
 @dataclass(frozen=True)
@@ -61,7 +65,7 @@ class Delivery:
     """Reads and decodes the submissions to one campaign that a node has downloaded.
 
     Attributes:
-        campaign: The campaign's ID.
+        campaign: The campaign's ID or, if it has a collection, that collection's number.
         sponsor: The address of its sponsor.
         folder: The node's data directory, in whose block store the submissions are pinned.
         columns: The columns of the campaign's items.
@@ -75,6 +79,12 @@ class Delivery:
     columns: tuple[Column, ...]
     prompted: tuple[str, ...]
     host_folder: str = ""
+
+    @classmethod
+    def of(cls, collection: Collection, sponsor: str, folder: Path) -> Self:
+        """Return the reader of a collection for the account `sponsor`, whose node has the data directory `folder`."""
+        terms, host_folder = collection.terms, str(collection.path.parent.parent)
+        return cls(terms.campaign, sponsor, str(folder), terms.columns, terms.prompted, host_folder)
 
     @property
     def collection(self) -> Collection | None:

@@ -2,6 +2,7 @@
 
 import json
 import sqlite3
+from collections.abc import Sequence
 
 import msgspec
 
@@ -13,17 +14,18 @@ from hydra_node.roles.sponsor.campaigns.review.delivery import groups_of
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.votes import count_votes
 
+_Pair = tuple[sqlite3.Row, Upload]
 _SUBMISSION = "SELECT * FROM submissions WHERE submission = ?"
 
 
-def index(ledger: ReviewLedger, collection: Collection, *, is_over: bool) -> None:
+def index(ledger: ReviewLedger, collection: Collection, running: Sequence[int]) -> None:
     """Bring a review's database up to date with a collection. The record's decisions and votes replace its own.
 
     Args:
         ledger: The database. While a campaign runs, the chain's events add the submissions to it.
-        collection: The campaign's collection.
-        is_over: Whether no validator can be expected to score anything more. The uploads that the chain lacks are then
-            added too, and an item without a verdict counts as kept.
+        collection: The collection.
+        running: The IDs of its campaigns that have not ended. An upload that none of them may score is added even if
+            the chain lacks it, and its items without a verdict count as kept.
     """
     terms = collection.terms
     with ledger.writing() as database:
@@ -34,12 +36,12 @@ def index(ledger: ReviewLedger, collection: Collection, *, is_over: bool) -> Non
         # The database may be newer than the collection, if that has come from a backup.
         absent = [(row["submission"],) for row in rows if row["is_stored"] and not recording.upload_of(state, row)]
         database.executemany("UPDATE submissions SET is_stored = 0, needs_no_score = 0 WHERE submission = ?", absent)
+        pairs = _without_stand_ins(database, terms.campaign, pairs)
         known = {upload.number for _, upload in pairs}
-        if is_over:
-            missing = (each for each in collection.uploads() if each.number not in known and not each.withdrawn)
-            pairs += [(_insert(database, terms.campaign, each), each) for each in missing]
+        missing = (each for each in collection.uploads() if each.number not in known and not each.withdrawn)
+        pairs += [(_insert(database, terms.campaign, u), u) for u in missing if not u.awaits_result(running)]
         for row, upload in pairs:
-            submission = row["submission"]
+            submission, is_over = row["submission"], not upload.awaits_result(running)
             if upload.withdrawn:
                 _forget(database, submission)
                 continue
@@ -55,7 +57,16 @@ def index(ledger: ReviewLedger, collection: Collection, *, is_over: bool) -> Non
             if upload.decided and upload.decided != recording.decisions(database, row, upload):
                 _set_decisions(database, submission, upload.decided)
             if upload.voted and upload.voted != recording.votes(database, row, upload):
-                _set_votes(database, submission, upload.voted)
+                _set_votes(database, terms.campaign, submission, upload.voted)
+
+
+def _without_stand_ins(database: sqlite3.Connection, campaign: int, pairs: list[_Pair]) -> list[_Pair]:
+    """Delete the row that an upload had while no chain knew it, once a later campaign has taken the upload."""
+    submitted = {upload.number for row, upload in pairs if row["submission"] != upload.own_id(campaign)}
+    outdated = {upload.own_id(campaign) for _, upload in pairs if upload.number in submitted}
+    outdated &= {row["submission"] for row, _ in pairs}
+    database.executemany("DELETE FROM submissions WHERE submission = ?", zip(outdated))
+    return [(row, upload) for row, upload in pairs if row["submission"] not in outdated]
 
 
 def _insert(database: sqlite3.Connection, campaign: int, upload: Upload) -> sqlite3.Row:
@@ -102,9 +113,9 @@ def _set_decisions(database: sqlite3.Connection, submission: int, decided: Decid
     database.executemany("UPDATE items SET decision = ?, corrections = ? WHERE submission = ? AND item = ?", rows)
 
 
-def _set_votes(database: sqlite3.Connection, submission: int, voted: Voted) -> None:
+def _set_votes(database: sqlite3.Connection, campaign: int, submission: int, voted: Voted) -> None:
     database.execute(f"DELETE FROM votes WHERE submission = ? AND {recording.COUNTED}", (submission,))
     insert = "REPLACE INTO votes (campaign, submission, item, listener, verdict) VALUES (?, ?, ?, ?, ?)"
-    rows = [(submission >> 32, submission, each.item, each.listener, each.verdict) for each in voted.votes]
+    rows = [(campaign, submission, each.item, each.listener, each.verdict) for each in voted.votes]
     database.executemany(insert, rows)
     count_votes(database, [submission])

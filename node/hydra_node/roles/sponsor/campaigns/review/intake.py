@@ -20,15 +20,13 @@ from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.chain.events.store import EventStore
-from hydra_node.collection.entries import Terms
-from hydra_node.collection.folder import Collection, Collections
+from hydra_node.collection.folder import Collection
+from hydra_node.collection.state import FIRST_OWN_NUMBER
 from hydra_node.datasets import items
-from hydra_node.datasets.campaign_manifest import load_reference
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Listener
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.arrival_checks import CheckedSubmission, fetch_checks
 from hydra_node.protocol.campaigns.clip_quality import ClipMeasures, assess_clips
@@ -36,7 +34,6 @@ from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.jobs.registration import committee_peers
-from hydra_node.roles.participant.withdrawals import network_name
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, groups_of
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState, ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.recording import upload_of
@@ -46,6 +43,7 @@ MIN_PAUSE_SECONDS, MAX_PAUSE_SECONDS = 3.0, 60.0
 _PAUSE_FACTOR = 30
 """A pause lasts this many times as long as the update before it, so that a long campaign takes little of a core."""
 _PINNED_TOGETHER = 64  # every pin is announced to peers again and again, so payloads share one
+_OF_CAMPAIGN = f"submission BETWEEN ?1 << 32 AND (?1 << 32) + {FIRST_OWN_NUMBER}"  # those that its chain has numbered
 _WITHDRAW = "UPDATE submissions SET is_withdrawn = 1 WHERE submission = ? AND NOT is_withdrawn"
 
 _log = logging.getLogger(__name__)
@@ -66,52 +64,30 @@ async def repeat_update(update: Callable[[], Awaitable[object]], is_over: Callab
 
 
 def delivery_of(
-    client: ChainClient, host: Host, campaign: int, policy: CampaignPolicy, collections: Collections | None
+    client: ChainClient, host: Host, campaign: int, policy: CampaignPolicy, collection: Collection | None
 ) -> Delivery:
-    """Return the `Delivery` that reads a campaign's submissions from one of `collections`, or from the node `host`."""
-    prompted = policy.prompts.columns if policy.prompts else ()
+    """Return the `Delivery` that reads a campaign's submissions from its `collection`, or else from the node `host`."""
     sponsor = opening_event(client.history, campaign).sponsor
-    host_folder = str(collections.path.parent) if collections else ""
-    return Delivery(campaign, sponsor, str(host.directory), policy.columns, prompted, host_folder)
+    if collection:
+        return Delivery.of(collection, sponsor, host.directory)
+    prompted = policy.prompts.columns if policy.prompts else ()
+    return Delivery(campaign, sponsor, str(host.directory), policy.columns, prompted)
 
 
-def open_collection(
-    collections: Collections, client: ChainClient, ipfs: IpfsClient, campaign: int, policy: CampaignPolicy
-) -> Collection:
-    """Return a campaign's collection. A new one gets the terms and the examples of its `policy`. Blocking."""
-    collection = collections.get(campaign)
-    if not (collection and collection.state.terms):
-        terms = Terms(
-            campaign=campaign,
-            network=network_name(client),
-            sponsor=opening_event(client.history, campaign).sponsor,
-            title=policy.title,
-            columns=policy.columns,
-            license=policy.license,
-            consent=policy.consent,
-            languages=policy.languages,
-            prompted=policy.prompts.columns if policy.prompts else (),
-        )
-        collection = collections.create(terms)
-    if policy.reference and collection.state.examples is None:
-        examples = load_reference(ipfs, policy.columns, Cid.parse(policy.reference))
-        collection.add_examples(examples, policy.reference_lineage, policy.reference)
-    return collection
-
-
-async def receive_checks(client: ChainClient, host: Host, delivery: Delivery, ledger: ReviewLedger) -> None:
+async def receive_checks(
+    client: ChainClient, host: Host, campaign: int, delivery: Delivery, ledger: ReviewLedger
+) -> None:
     """Record a campaign's new submissions and withdrawals in the review, with validators' early verdicts.
 
     Verdicts are fetched from whichever validators can be reached. The submitted data itself is left to
     `store_payloads`.
     """
-    campaign = delivery.campaign
     await asyncio.to_thread(ledger.add_delivery, delivery)
     unchecked = await asyncio.to_thread(add_submissions, ledger, client.history, campaign)
     validators = await asyncio.to_thread(committee_peers, client, campaign)
     async for checks in fetch_checks(host, validators.values(), campaign, unchecked):
         await asyncio.to_thread(add_checks, ledger, checks)
-    await asyncio.to_thread(update_doubts, ledger, campaign)
+    await asyncio.to_thread(update_doubts, ledger, delivery.campaign)
 
 
 def add_submissions(ledger: ReviewLedger, history: EventStore, campaign: int) -> list[int]:
@@ -122,8 +98,9 @@ def add_submissions(ledger: ReviewLedger, history: EventStore, campaign: int) ->
     """
     revealed = history.find(Revealed, job_id=campaign)
     withdrawn = {event.submission_id for event in history.find(Revoked, job_id=campaign)}
+    reviewed = collection.number if (collection := ledger.collection(campaign)) else campaign
     with ledger.writing() as database:
-        rows = database.execute("SELECT * FROM submissions WHERE campaign = ?", (campaign,))
+        rows = database.execute(f"SELECT * FROM submissions WHERE {_OF_CAMPAIGN}", (campaign,))
         known = {row["submission"]: row for row in rows}
         for event in revealed:
             submission = event.submission_id
@@ -136,24 +113,29 @@ def add_submissions(ledger: ReviewLedger, history: EventStore, campaign: int) ->
             if is_new:
                 invitation = commit.invitation if commit and commit.invitation != ZERO_ADDRESS else ""
                 columns = "campaign, submission, contributor, invitation, payload"
-                values = (campaign, submission, event.contributor, invitation, event.cid)
+                values = (reviewed, submission, event.contributor, invitation, event.cid)
                 database.execute(f"REPLACE INTO submissions ({columns}) VALUES (?, ?, ?, ?, ?)", values)
-                positions = ((campaign, submission, index) for index in range(event.item_count))
+                positions = ((reviewed, submission, index) for index in range(event.item_count))
                 database.executemany("INSERT INTO items (campaign, submission, item) VALUES (?, ?, ?)", positions)
             update = "UPDATE submissions SET commitment = ? WHERE submission = ?"
             database.execute(update, (commit and commit.commitment, submission))
         database.executemany(_WITHDRAW, zip(withdrawn))
-        query = "SELECT submission FROM submissions WHERE campaign = ? AND NOT is_checked AND NOT is_withdrawn"
+        query = f"SELECT submission FROM submissions WHERE {_OF_CAMPAIGN} AND NOT is_checked AND NOT is_withdrawn"
         return [row["submission"] for row in database.execute(query, (campaign,))]
 
 
 def add_withdrawals(ledger: ReviewLedger, history: EventStore, campaign: int) -> None:
     """Mark at once the submissions that the chain or the campaign's collection knows to be withdrawn."""
-    withdrawn = {event.submission_id for event in history.find(Revoked, job_id=campaign)}
-    if collection := ledger.collection(campaign):
-        for upload in (each.received for each in collection.uploads() if each.withdrawn):
-            commits = history.find(Committed, job_id=campaign, commitment=bytes.fromhex(upload.commitment))
-            withdrawn |= {each.submission_id for each in commits if each.contributor == upload.contributor}
+    collection = ledger.collection(campaign)
+    campaigns = collection.state.campaigns if collection else (campaign,)
+    withdrawn = {event.submission_id for each in campaigns for event in history.find(Revoked, job_id=each)}
+    if collection:
+        withdrawn |= {each.submitted.submission for each in collection.uploads() if each.withdrawn and each.submitted}
+        unrecorded = (each.received for each in collection.uploads() if each.withdrawn and not each.submitted)
+        for upload in unrecorded:
+            query = "SELECT submission FROM submissions WHERE campaign = ? AND contributor = ? AND commitment = ?"
+            rows = ledger.read(query, collection.number, upload.contributor, bytes.fromhex(upload.commitment))
+            withdrawn.update(row["submission"] for row in rows)
     ledger.write(_WITHDRAW, zip(withdrawn))
 
 
@@ -193,8 +175,8 @@ def add_scores(ledger: ReviewLedger, campaign: int, scores: Scores) -> None:
     """
     names = dict(enumerate(scores.reasons))
     with ledger.writing() as database:
-        database.execute("UPDATE submissions SET paid_wei = '0' WHERE campaign = ?", (campaign,))
-        database.execute("UPDATE items SET score = 0, score_reason = '' WHERE campaign = ?", (campaign,))
+        database.execute(f"UPDATE submissions SET paid_wei = '0' WHERE {_OF_CAMPAIGN}", (campaign,))
+        database.execute(f"UPDATE items SET score = 0, score_reason = '' WHERE {_OF_CAMPAIGN}", (campaign,))
         for scored in scores.submissions:
             update = "UPDATE submissions SET paid_wei = ?, rejection = ? WHERE submission = ?"
             database.execute(update, (scored.amount_text, scored.fault, scored.id))

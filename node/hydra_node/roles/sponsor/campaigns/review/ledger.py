@@ -4,7 +4,8 @@ Every source of knowledge has columns of its own, and none overwrites another's.
 order checks, votes, decisions and the final scores arrive, or which process stores them. The view `reviewed` combines
 them into an item's state, and is the only place where that rule is written.
 
-On a host, all that lasts is in the record of the campaign's collection, and this database is only an index of it.
+On a host, all that lasts is in the record of the campaign's collection, and this database is only an index of it. The
+column `campaign` then has the collection's number, whichever of its campaigns has taken a submission.
 
 The table `submissions` has a row for each revealed submission, by its ID on chain:
 
@@ -34,7 +35,6 @@ The table `items` has a row for each of their items:
 In the table `votes`, a row without a verdict is a clip that is assigned to a listener.
 """
 
-import logging
 import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
@@ -51,8 +51,7 @@ from hydra_node.errors import HydraError
 from hydra_node.roles.participant.own_host import own_collections
 from hydra_node.roles.participant.withdrawals import network_name
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.system import filesystem
-from hydra_node.system.database import is_corruption, open_database, transaction
+from hydra_node.system.database import open_database, transaction
 from hydra_node.system.filesystem import private_directory
 
 AGREEING_VOTES = 2
@@ -108,8 +107,6 @@ FROM submissions CROSS JOIN items USING (campaign, submission);
 """
 _MIGRATIONS = (_SCHEMA, _WITH_COLLECTIONS)
 
-_log = logging.getLogger(__name__)
-
 
 class ItemState(StrEnum):
     """Whether a submitted item is in a campaign's dataset, and why. Only kept and flagged items are."""
@@ -163,22 +160,6 @@ class ReviewLedger:
     def collection(self, campaign: int) -> Collection | None:
         """Return the collection of a campaign, if this machine is the host that has one."""
         return self.collections.get(campaign) if self.collections else None
-
-    def discard_if_damaged(self) -> None:
-        """On a host, move a damaged file aside, so that it is filled again from the chain and the collections."""
-        if self.collections is None or not self.path.exists():
-            return
-        try:
-            with closing(open_database(self.path, _MIGRATIONS)) as database:
-                if database.execute("PRAGMA quick_check(1)").fetchone() == ("ok",):
-                    return
-        except sqlite3.DatabaseError as error:
-            if not is_corruption(error):
-                raise
-        _log.warning("%s is damaged, and is made again from the collections", self.path)
-        filesystem.replace(self.path, self.path.with_suffix(".damaged"))
-        for suffix in ("-wal", "-shm"):
-            filesystem.remove(self.path.with_name(self.path.name + suffix))
 
     @property
     def network(self) -> str:

@@ -68,8 +68,8 @@ def record_change(
     A submission without a collection, as on a public chain, is skipped.
     """
     for submission in submissions:
-        if collection := ledger.collection(submission >> 32):
-            row = database.execute("SELECT * FROM submissions WHERE submission = ?", (submission,)).fetchone()
+        row = database.execute("SELECT * FROM submissions WHERE submission = ?", (submission,)).fetchone()
+        if collection := ledger.collection(row["campaign"]):
             _record(collection, [row], lambda row, upload: [describe(database, row, upload)])
 
 

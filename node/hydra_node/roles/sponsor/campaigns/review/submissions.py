@@ -6,7 +6,7 @@ import sqlite3
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
@@ -30,7 +30,7 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.atomic_files import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.roles.sponsor.campaigns.review import recording
-from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
+from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_id_of, submission_number
 from hydra_node.roles.sponsor.campaigns.review.ledger import DROP_REASONS, ItemState, ItemVerdict, ReviewLedger
 
 PAGE_ITEMS = 24
@@ -145,7 +145,7 @@ class Review:
 
     def label_of(self, account: str) -> str:
         """Return a contributor's name if known, else a pseudonym on a hosted network, else the address."""
-        return self.name_of(account) or (pseudonym(self._ledger.network, account) if self._is_hosted else account)
+        return self.name_of(account) or (pseudonym(self._network, account) if self._is_hosted else account)
 
     def totals(self) -> dict[str, int]:
         """Return the number of items in each state and, under the key "submissions", the number of submissions."""
@@ -200,7 +200,7 @@ class Review:
         people = []
         for invitation, account, *totals in self._ledger.read(query, *IN_DATASET, self._delivery.campaign):
             submitted, kept, seconds, votes = totals
-            contributor_id = pseudonym(self._ledger.network, account) if account else ""
+            contributor_id = pseudonym(self._network, account) if account else ""
             name = self.name_of(account or invitation)
             people.append(ReviewedPerson(name, invitation, account, submitted, kept, seconds, votes, contributor_id))
         return people
@@ -279,12 +279,18 @@ class Review:
         encoded = msgspec.json.encode(sorted(corrections)) if corrections else None
         self._decide(submission, [item], "corrections", encoded)
 
+    @cached_property
+    def _network(self) -> str:
+        """The name from which pseudonyms are made. A collection keeps its first, also once the chain is replaced."""
+        collection = self._delivery.collection
+        return collection.terms.network if collection else self._ledger.network
+
     def _rows(self, number: int) -> list[sqlite3.Row]:
         """Return the ledger's rows of a submission's items, in order."""
         campaign = self._delivery.campaign
         query = f"SELECT * FROM reviewed WHERE {_LISTED} AND submission = ? ORDER BY item"
         # SQLite would take a NumPy integer for bytes.
-        rows = self._ledger.read(query, campaign, campaign << 32 | int(number)) if 0 < number < 2**32 else []
+        rows = self._ledger.read(query, campaign, submission_id_of(int(number), campaign)) if 0 < number < 2**32 else []
         if not rows:
             remedy = f"see: hydra-node campaign review {campaign}"
             raise HydraError(f"campaign {campaign} has no submission {number!r}", remedy=remedy)
@@ -319,7 +325,7 @@ class Review:
         reason = row["drop_reason"] if row["state"] == ItemState.DROPPED else row["reason"]
         flags = f"{row['moderation'] or ''},{row['personal_data'] or ''}".split(",")
         return ReviewedItem(
-            submission=submission_number(row["submission"]),
+            submission=submission_number(row["submission"], row["campaign"]),
             index=row["item"],
             state=ItemState(row["state"]),
             reason=reason.replace("-", " ").replace("_", " "),
@@ -342,7 +348,7 @@ def _summarize(rows: Sequence[sqlite3.Row]) -> ReviewedSubmission:
     unchecked = reasons.pop("unchecked", 0)
     explained = ", ".join(f"{count} {reason.replace('-', ' ')}" for reason, count in reasons.most_common())
     return ReviewedSubmission(
-        number=submission_number(first["submission"]),
+        number=submission_number(first["submission"], first["campaign"]),
         contributor=first["contributor"],
         paid_wei=int(first["paid_wei"] or 0),
         **{state.value: states[state] for state in ItemState},

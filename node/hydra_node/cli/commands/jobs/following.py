@@ -58,7 +58,7 @@ def show(number: NumberArgument, client: Client, output: Output) -> None:
 
 
 def _handle(client: Client, number: int) -> Job | Campaign:
-    if kind_of(client.session.reader, number) == Kind.CAMPAIGN:
+    if client.has_collection(number) or kind_of(client.session.reader, number) == Kind.CAMPAIGN:
         return client.campaign(number)
     return client.job(number)
 

@@ -1,0 +1,89 @@
+"""What a host's page offers its people: the open collections, each with its prompts and its room.
+
+Phones know a collection by its number alone. Its campaigns come and go, and its sentences change, without their notice.
+"""
+
+from collections import Counter, defaultdict
+from functools import lru_cache
+
+import msgspec
+
+from hydra_node.collection.folder import Collection
+from hydra_node.collection.state import CollectionState
+from hydra_node.gateway.people import room
+from hydra_node.gateway.people.store import PeopleStore, PersonState
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.prompt_assignment import ANSWERED
+from hydra_node.protocol.campaigns.prompts import Prompts
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
+
+_LEFT_OUT = """SELECT contributor, count(*) FROM reviewed WHERE campaign = ? AND NOT is_withdrawn
+    AND (is_checked OR needs_no_score) AND state IN ('dropped', 'rejected') GROUP BY contributor"""
+
+
+class Offers:
+    """Answers what phones ask about a host's collections, from their records. The methods block.
+
+    Args:
+        book: The network's people.
+        reviews: The page's index of the collections, which tells what the review has left out.
+    """
+
+    def __init__(self, book: PeopleStore, reviews: ReviewLedger) -> None:
+        self._book = book
+        self._reviews = reviews
+        self._left_out: dict[int, dict[str, int]] = {}
+
+    def refresh(self, collection: Collection) -> None:
+        """Take the latest state of a collection's review into account."""
+        self._left_out[collection.number] = dict(map(tuple, self._reviews.read(_LEFT_OUT, collection.number)))
+
+    def kept(self, collection: Collection) -> Counter[str]:
+        """Count by contributor the items of a collection that are neither withdrawn, dropped nor rejected."""
+        return room.count_kept(collection.uploads(), self._left_out.get(collection.number, {}))
+
+    def room(self, collection: Collection, account: str) -> int:
+        """Return how many more items the person with this account may give to a collection."""
+        wanted = collection.state.items_wanted
+        unconfirmed = {each.account for each in self._book.everybody() if each.state is not PersonState.CONFIRMED}
+        own = room.largest_share(wanted, self._book.count()) - room.count_given(collection.uploads(), account)
+        return max(0, min(own, room.open_places(wanted, self.kept(collection), unconfirmed, account)))
+
+
+def prompts_of(collection: Collection) -> Prompts | None:
+    """Return all prompts that a collection has ever offered, or None if it has none. Raises DamagedFileError."""
+    count = len(collection.state.prompts)
+    return _read_prompts(collection, count) if count else None
+
+
+@lru_cache(maxsize=16)
+def _read_prompts(collection: Collection, _count: int) -> Prompts:
+    terms = collection.terms
+    return Prompts(RowView(terms.columns), terms.prompted, collection.read_prompts())
+
+
+def count_answers(collection: Collection, account: str, prompts: int) -> bytes:
+    """Return for each of a collection's first `prompts` how many people have answered it, as one byte.
+
+    That is `ANSWERED` for a prompt that is not to be offered to `account`: one that it has answered, or a retired one.
+    """
+    state, people = collection.state, defaultdict[int | None, set[str]](set)
+    for upload in collection.uploads():
+        for index in map(state.prompt_of, upload.rows):
+            people[index].add(upload.received.contributor)
+    return bytes(
+        ANSWERED if index in state.retired or account in people[index] else min(len(people[index]), ANSWERED - 1)
+        for index in range(prompts)
+    )
+
+
+def first_prompts_cid(state: CollectionState) -> str:
+    """Return the CID of the prompts with which a collection has begun, under which phones keep their unsent items."""
+    posted = _parse_policy(state.rounds[0].policy).prompts
+    return posted.cid if posted else ""
+
+
+@lru_cache(maxsize=64)
+def _parse_policy(text: str) -> CampaignPolicy:
+    return msgspec.json.decode(text, type=CampaignPolicy)

@@ -1,0 +1,153 @@
+"""Save all of a hosted network that cannot be computed again in one ZIP file, and restore it or merge it into a home.
+
+A backup has no chain, since a host can begin a new one (see `replacement`), and no block store, which would only repeat
+the collections. So it is small, holds nothing that was withdrawn before it, and can be made while people record.
+"""
+
+import os
+import shutil
+import zipfile
+import zlib
+from collections.abc import Iterator
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from hydra_node.collection import copies
+from hydra_node.errors import HydraError
+from hydra_node.events import Busy, Listener
+from hydra_node.gateway.people.store import PeopleStore
+from hydra_node.hosting import migration
+from hydra_node.hosting.folder import TAB_LEDGERS, HostFolder
+from hydra_node.hosting.members import HostService, MemberBook
+from hydra_node.hosting.recovery import replacement
+from hydra_node.hosting.recovery.chain_record import ChainRecord
+from hydra_node.system import database, filesystem
+
+_OMITTED = ("chain", "former", "treasury", "run", "withdrawn", "collections", *HostService)
+_FILES_PER_REPORT = 100
+_EXPECTED = "a file from `host backup`"
+_COMPRESSED = (".flac", ".png", ".safetensors")
+
+
+def write_backup(folder: HostFolder, record: ChainRecord, file: Path, report: Listener) -> None:
+    """Save a hosted network, which may be running, with the latest `record` of its chains, as the ZIP `file`. Blocking.
+
+    The file appears only when it is complete, and only its owner can read it.
+    """
+    with filesystem.scratch_folder(".hydra-", file.parent) as scratch:
+        partial = scratch / "backup.zip"
+        partial.touch(mode=0o600)
+        with partial.open("r+b") as output:
+            with zipfile.ZipFile(
+                output, "w", zipfile.ZIP_DEFLATED, compresslevel=1, strict_timestamps=False
+            ) as archive:
+                _add_collections(archive, folder, report)
+                # After the collections, so that the backup knows everybody whose items it has.
+                for path, name in _other_files(
+                    folder, record, HostFolder(filesystem.private_directory(scratch / "host"))
+                ):
+                    archive.write(path, name, zipfile.ZIP_STORED if name.endswith(_COMPRESSED) else None)
+            output.flush()
+            os.fsync(output.fileno())
+        filesystem.replace(partial, file)
+
+
+def _add_collections(archive: zipfile.ZipFile, folder: HostFolder, report: Listener) -> None:
+    for collection in folder.collections.all():
+        for count, (name, data) in enumerate(copies.contents(collection)):
+            if count % _FILES_PER_REPORT == 0:
+                report(Busy(f"saving collection {collection.number}: {count:,} files so far"))
+            method = zipfile.ZIP_STORED if name.endswith(_COMPRESSED) else None
+            archive.writestr(f"collections/{collection.number}/{name}", data, method)
+
+
+def _other_files(folder: HostFolder, record: ChainRecord, scratch: HostFolder) -> Iterator[tuple[Path, str]]:
+    """Yield each file of a backup besides the collections, and its name. Databases are first copied into `scratch`."""
+    with PeopleStore.opened(folder.people_file) as people:
+        people.copy_to(scratch.people_file)
+    for ledger in folder.path.glob(TAB_LEDGERS):
+        copy = scratch.path / ledger.relative_to(folder.path)
+        filesystem.private_directory(copy.parent)
+        database.copy(ledger, copy)
+    # A chain's absence tells the restored host to begin a new one.
+    replace(record, has_chain=True).save(scratch.chains_file)
+    omitted = {*_OMITTED, folder.deployment_file.name, folder.chains_file.name}
+    own = (each for each in folder.path.iterdir() if each.name not in omitted and not each.name.startswith("people"))
+    for root, tops in ((scratch.path, scratch.path.iterdir()), (folder.path, own)):
+        for path in sorted(each for top in tops for each in (top, *top.rglob("*"))):
+            name = path.relative_to(root).as_posix()
+            if path.is_file() and not any(part.startswith(".") for part in name.split("/")):  # those are being written
+                yield path, name
+
+
+def restore_backup(file: Path, folder: HostFolder, report: Listener) -> bool:
+    """Unpack a backup into the folder of a stopped host, and return whether it was merged with a network that is there.
+
+    A merge adds what the folder lacks, and undoes nothing that has happened since the backup. Blocking.
+
+    Raises:
+        HydraError: The file is no backup, or that of another network. Nothing has changed.
+    """
+    parent = filesystem.private_directory(folder.path.parent)
+    with filesystem.scratch_folder(".hydra-", parent) as scratch:
+        unpacked = HostFolder(filesystem.private_directory(scratch / "host"))
+        _unpack(file, unpacked, report)
+        replacement.refuse_newer(unpacked)
+        if not (folder.exists() or folder.collections.all()):
+            filesystem.remove(folder.path)
+            filesystem.replace(unpacked.path, folder.path)
+            return False
+        migration.migrate(unpacked, report)
+        _require_same_network(folder, unpacked)
+        report(Busy("merging the backup"))
+        _merge(folder, unpacked, report)
+        return True
+
+
+def _unpack(file: Path, unpacked: HostFolder, report: Listener) -> None:
+    try:
+        with zipfile.ZipFile(file) as archive:
+            entries, place = archive.infolist(), unpacked.path.parent.parent
+            needed = sum(entry.file_size for entry in entries)
+            if needed > shutil.disk_usage(place).free:
+                raise HydraError(f"the backup needs {needed / 1e9:.1f} GB in {place}", remedy="free some space")
+            for count, entry in enumerate(entries):
+                if count % _FILES_PER_REPORT == 0:
+                    report(Busy(f"unpacking the backup: {count:,} of {len(entries):,} files"))
+                archive.extract(entry, unpacked.path)
+    except (OSError, EOFError, zipfile.BadZipFile, zlib.error) as error:
+        raise HydraError(f"cannot restore {file} ({error})", expected=_EXPECTED) from None
+    if not (unpacked.key_file.exists() and (unpacked.deployment_file.exists() or unpacked.chains_file.exists())):
+        raise HydraError(f"{file} holds no network", expected=_EXPECTED)
+    for path in unpacked.path.rglob("*"):
+        path.chmod(0o700 if path.is_dir() else 0o600)
+
+
+def _require_same_network(folder: HostFolder, backup: HostFolder) -> None:
+    remedy = "to have both, set HYDRA_HOME to another folder, and restore it there"
+    if folder.key_file.exists() and folder.identity().public_key != backup.identity().public_key:
+        raise HydraError("this home already hosts another network", remedy=remedy)
+    for theirs in backup.collections.all():
+        own = folder.collections.get(theirs.number)
+        if own and own.state.terms not in (None, theirs.terms):
+            what = f"the backup's collection {theirs.number} is not this home's, since two hosts have gone on apart"
+            raise HydraError(what, remedy=remedy)
+
+
+def _merge(folder: HostFolder, backup: HostFolder, report: Listener) -> None:
+    for path in sorted(backup.path.rglob("*")):
+        name = path.relative_to(backup.path)
+        is_plain = name.parts[0] in ("models", "host.key", "translation.json", "settings.json", "page.pem")
+        if is_plain and path.is_file() and not (folder.path / name).exists():
+            filesystem.private_directory((folder.path / name).parent)
+            filesystem.replace(path, folder.path / name)
+    migration.migrate(folder, report)
+    with PeopleStore.opened(folder.people_file) as own, PeopleStore.opened(backup.people_file) as theirs:
+        own.merge(theirs)
+    MemberBook.load(folder.members_file).merged(MemberBook.load(backup.members_file)).save(folder.members_file)
+    record, saved = ChainRecord.load(folder.chains_file), ChainRecord.load(backup.chains_file)
+    if record == ChainRecord() or saved.last_job > record.last_job:  # the backup knows more, and the chain is outdated
+        saved.save(folder.chains_file)
+    for collection in backup.collections.all():
+        copies.merge(folder.collections.create(collection.terms), collection)

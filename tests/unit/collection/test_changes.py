@@ -1,0 +1,147 @@
+"""Sentences change, single items are withdrawn and brought back, and a copy merges without undoing anything."""
+
+import shutil
+import time
+from unittest.mock import Mock
+
+import pytest
+
+from hydra_node.collection import copies
+from hydra_node.collection.entries import Assessed, ClipVote, Decided, Decision, ItemFindings, Voted
+from hydra_node.collection.folder import SET_ASIDE_SECONDS, CollectionClosedError, Collections
+from hydra_node.datasets.campaign_manifest import Correction
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.errors import HydraError
+from hydra_node.roles.sponsor.campaigns import editing
+from tests.support.collections import contents, create, give, give_all, holds, offer, recording, want
+
+
+@pytest.fixture
+def collection(tmp_path):
+    return create(tmp_path / "host", prompted=("text",))
+
+
+def copy_of(collection, folder):
+    for name, data in copies.contents(collection):
+        (folder / "collections/1" / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / "collections/1" / name).write_bytes(data)
+    return Collections(folder).get(1)
+
+
+def decide(collection, number, *decisions):
+    collection.record(lambda _: [Decided(upload=number, items=decisions)])
+
+
+def offered(collection):
+    return [each.text for each in editing.list_sentences(collection) if not each.is_retired]
+
+
+def test_a_corrected_sentence_gets_a_new_index_and_its_recordings_keep_what_was_read(collection):
+    offer(collection, "teh cat", "a dog")
+    give(collection, "teh cat")
+    assert editing.correct_sentence(collection, 0, " the cat ", apply_to_recordings=False) == 2
+    assert editing.list_sentences(collection)[0] == editing.Sentence(0, "teh cat", recordings=1, is_retired=True)
+    assert offered(collection) == ["a dog", "the cat"] and collection.uploads()[0].decided is None
+    assert editing.correct_sentence(collection, 2, "teh cat", apply_to_recordings=False) == 0
+    assert offered(collection) == ["teh cat", "a dog"]
+
+
+def test_a_correction_of_recordings_follows_later_ones_and_spares_a_listeners_own(collection):
+    offer(collection, "teh cat")
+    give_all(collection, ["teh cat", "a dog"])
+    give(collection, "teh cat", "bola")
+    own = Decision(0, corrections=(Correction("text", "teh cat", "a cat"),))
+    decide(collection, 2, own)
+    index = editing.correct_sentence(collection, 0, "the cta", apply_to_recordings=True)
+    editing.correct_sentence(collection, index, "the cat", apply_to_recordings=True)
+    first, second = collection.uploads()
+    assert first.decided.items == (Decision(0, corrections=(Correction("text", "teh cat", "the cat"),)),)
+    assert second.decided.items == (own,)
+
+
+def test_added_sentences_are_screened_like_the_first_ones(collection):
+    offer(collection, "a dog")
+    session, texts = Mock(), ["A dog!", "new one", "new one", "", "123", "word " * 19, "x" * 100]
+    assert editing.add_sentences(session, collection, texts, ReadOptions()) == 1
+    assert offered(collection) == ["a dog", "new one"]
+    notes = "\n".join(call.args[0] for call in session.note.call_args_list)
+    assert all(each in notes for each in ("2 sentences that repeat", "no letters", "more than 5 s", "99 bytes"))
+    with pytest.raises(HydraError, match="have no letters"):
+        editing.add_sentences(session, collection, ["123"], ReadOptions())
+    with pytest.raises(HydraError, match="no sentence 7"):
+        editing.retire_sentences(collection, [0, 7])
+
+
+def test_one_item_is_withdrawn_and_brought_back_with_its_review(collection, tmp_path):
+    _, found = give_all(collection, ["first words", "second words", "third words"])
+    decide(collection, 1, Decision(1, "cut_off"), Decision(2, corrections=(Correction("text", "third words", "3"),)))
+    scores = tuple(ItemFindings(score=each) for each in (0, 30, 40))
+    votes = Voted(upload=1, votes=(ClipVote(1, "bola", "keep"),))
+    collection.record(lambda _: [votes, Assessed(upload=1, items=scores, is_checked=True, paid_wei="9")])
+
+    rest = collection.withdraw_items(1, [1])
+    assert contents(collection) == [found[0], found[2]] and not holds(collection.path, "second words")
+    assert [each.item for each in rest.decided.items] == [1] and rest.voted.votes == ()
+    assert rest.assessed.items == (scores[0], scores[2]) and not rest.needs_campaign, "it is not paid twice"
+    assert len(list(collection.path.rglob("*.flac"))) == 2
+
+    back = collection.undo_withdrawal(1)
+    assert contents(collection) == [found[0], found[2], found[1]]
+    assert back.decided.items == (Decision(0, "cut_off"),) and back.voted.votes == (ClipVote(0, "bola", "keep"),)
+    with pytest.raises(HydraError, match="no longer be undone"):
+        collection.undo_withdrawal(1)
+
+
+@pytest.mark.parametrize("erase", ["after seven days", "on the organizer's order"])
+def test_an_erased_item_cannot_be_brought_back(collection, tmp_path, erase):
+    give(collection, "secret words")
+    collection.withdraw([1])
+    assert collection.undo_until(collection.uploads()[0]) > time.time() + SET_ASIDE_SECONDS - 60
+    collection.tidy(time.time() + SET_ASIDE_SECONDS) if erase == "after seven days" else collection.erase_withdrawn()
+    assert not holds(tmp_path, "secret words") and not list(tmp_path.rglob("*.flac"))
+    with pytest.raises(HydraError, match="no longer be undone"):
+        collection.undo_withdrawal(1)
+
+
+def test_a_planned_campaign_reopens_a_collection(collection):
+    collection.close()
+    with pytest.raises(CollectionClosedError):
+        give(collection, "a")
+    want(collection, 9)
+    assert give(collection, "a")[0].number == 1 and collection.state.items_wanted == 9
+
+
+def test_an_older_copy_undoes_nothing_and_mends_a_damaged_file(collection, tmp_path):
+    for text in ("kept", "withdrawn later"):
+        give(collection, text)
+    decide(collection, 1, Decision(0, "other"))
+    copy = copy_of(collection, tmp_path / "copy")
+    decide(collection, 1, Decision(0, "keep"))
+    collection.withdraw([2])
+    collection.close()
+    (collection.path / collection.uploads()[0].rows[0]["audio"]).write_bytes(b"damaged")
+    entries = collection.state.entries
+    copies.merge(collection, copy)
+    assert contents(collection) == [recording("kept")] and not holds(collection.path, "withdrawn later")
+    assert collection.state.entries == entries and len(list(collection.path.rglob("*.flac"))) == 1
+
+
+def test_a_newer_copy_adds_its_uploads_decisions_sentences_and_withdrawals(collection, tmp_path):
+    offer(collection, "one")
+    for text in ("one", "withdrawn there"):
+        give(collection, text)
+    decide(collection, 1, Decision(0, "other"))
+    shutil.copytree(tmp_path / "host", tmp_path / "there")
+    there = Collections(tmp_path / "there").get(1)
+    give(collection, "only here")
+    give(there, "only there")
+    decide(there, 1, Decision(0, "keep"))
+    decide(there, 3, Decision(0, "cut_off"))
+    offer(there, "two")
+    there.withdraw([2])
+    for _ in range(2):
+        copies.merge(collection, copy_of(there, tmp_path / "copy"))
+        assert contents(collection) == list(map(recording, ("one", "only here", "only there")))
+        verdicts = [each.decided and each.decided.items[0].verdict for each in collection.uploads()]
+        assert verdicts == ["keep", None, None, "cut_off"] and offered(collection) == ["one", "two"]
+        assert not holds(collection.path, "withdrawn there")
