@@ -1,6 +1,7 @@
 """Collect the English texts of the gateway's page into words.json, which translators fill in.
 
-They are the texts of index.html, the first arguments of `t` in the scripts, and the gateway's answers to a visitor.
+They are the texts of index.html, the first arguments of `t` in the scripts, a campaign's default title and
+consent, and the gateway's answers to a visitor.
 """
 
 import ast
@@ -12,6 +13,7 @@ from pathlib import Path
 
 from hydra_node.datasets.readers.personal_data import PersonalData
 from hydra_node.gateway.translation import WORDS_FILE
+from hydra_node.protocol.campaigns import wording
 
 STATIC = WORDS_FILE.parent
 PACKAGE = STATIC.parents[1]
@@ -89,7 +91,7 @@ def _template(node: ast.AST) -> str:
 
 def english_texts() -> list[str]:
     """Return every text once."""
-    return list(dict.fromkeys([*page_texts(), *gateway_texts()]))
+    return list(dict.fromkeys([*page_texts(), *wording.TRANSLATABLE, *gateway_texts()]))
 
 
 if __name__ == "__main__":

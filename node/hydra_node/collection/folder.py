@@ -243,6 +243,18 @@ class Collection:
         until = upload.withdrawn.time + SET_ASIDE_SECONDS if upload.withdrawn and is_kept else 0
         return until if time.time() < until else 0
 
+    def withdrawn_rows(self, upload: Upload) -> list[StoredRow]:
+        """Return the rows that undoing the withdrawal of an upload would bring back, which may be none."""
+        if not (upload.withdrawn and self.undo_until(upload)):
+            return []
+        try:
+            data = filesystem.read_shared(self._set_aside / str(upload.number) / _UPLOAD_FILE)
+            rows = msgspec.json.decode(data, type=Upload).rows
+        except (FileNotFoundError, msgspec.DecodeError) as error:  # erased just now, or damaged
+            _log.warning("the withdrawal of upload %d in %s cannot be undone: %s", upload.number, self.path, error)
+            return []
+        return [row for index, row in enumerate(rows) if index not in upload.withdrawn.stayed]
+
     def undo_withdrawal(self, number: int) -> Upload:
         """Bring the withdrawn items of an upload back, with their votes and corrections, and return their new upload.
 

@@ -27,6 +27,7 @@ from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.ledger import BrowserLedger, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.gateway.people.access import AccessApi, HostedPeople
+from hydra_node.gateway.people.given import GivenApi
 from hydra_node.gateway.people.indexer import keep_indexed
 from hydra_node.gateway.people.listening import ListeningApi
 from hydra_node.gateway.people.offers import Offers
@@ -189,12 +190,13 @@ async def _serving_people(host: Host, chain: ChainClient, people: HostedPeople) 
     """Run the parts of a host's page that take its people's uploads and votes, and yield their routes."""
     reviews = replace(ReviewLedger.of(host.directory, chain), collections=people.collections)
     listening = ListeningApi(host, chain, reviews, people.book)
+    given = GivenApi(people.collections, reviews, people.book)
     offers = Offers(people.book, reviews)
     async with (
         PeopleRelayer(host, chain, people, offers).running() as relayer,
         in_background(listening.run(), keep_indexed(chain, reviews, people.collections, offers.refresh)),
     ):
-        yield [*PeopleDataApi(relayer, offers, people, host.directory).routes(), *listening.routes()]
+        yield [*PeopleDataApi(relayer, offers, people, host.directory).routes(), *listening.routes(), *given.routes()]
 
 
 async def _train_until_it_ends(

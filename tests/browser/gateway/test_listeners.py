@@ -111,7 +111,7 @@ def test_listeners_and_the_sponsor_decide_what_the_next_job_trains_on(tmp_path: 
                     assert listener.page_errors() == []
             host.network.confirm_people("Adaeze")
             speaker.reload()
-            shows(speaker, "#dropped-clips", f"{wrong}The words differ from the text")
+            shows(speaker, "#submitted", f"{wrong}Left out: The words differ from the text")
             speaker.get_by_role("button", name="Listen to a recording").tap()
             shows(speaker, "#listen-status", "No recording needs your ear")
             check_layout(speaker, "dropped")
@@ -144,8 +144,10 @@ def test_listeners_and_the_sponsor_decide_what_the_next_job_trains_on(tmp_path: 
         campaign.cancel()
         assert [each.corrections for each in checks_of(sponsor, campaign.wait().cid)] == [corrected.corrections]
         speaker.reload()
-        shows(speaker, "#dropped-clips", f"{right}It is cut off")
-        shows(speaker, "#submitted", "3 of 3 accepted")
+        shows(speaker, "#submitted", "1 of 3 accepted")
+        shows(speaker, "#submitted", f"{wrong}Left out: The words differ from the text")
+        shows(speaker, "#submitted", f"{right}Left out: It is cut off")
+        shows(speaker, "#submitted", f"{misread}Accepted")
         people = sorted((each.submitted, each.kept, each.votes) for each in campaign.review().people())
         assert people == [(0, 0, 2), (0, 0, 2), (3, 1, 0)]
         assert speaker.page_errors() == []

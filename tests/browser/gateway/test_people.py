@@ -17,11 +17,13 @@ from harness.microphone import Microphone
 from harness.phone_page import TIMEOUT_MS, join_page, new_phone, open_page, shows, submit
 from hydra_node import Campaign, CampaignRequest
 from hydra_node.chain.bindings.events import Committed, Revoked
+from hydra_node.collection.state import Upload
 from hydra_node.datasets import audio
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.gateway.translation import WORDS_FILE
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
+from tests.support.computers import eventually
 from tests.support.firefox import Firefox, firefox
 from tests.support.gateway import check_layout, phone_browser
 from tests.support.hosting import Hosted, hosted
@@ -33,6 +35,7 @@ SENTENCES = [f"This is the sentence with the number {number}." for number in ran
 UPLOAD = re.compile(r"/data/submissions\?")
 JARGON = re.compile(r"token|stake|\bgas\b|\bfee|gateway|wallet|HYDRA|0x[0-9a-fA-F]{6}")
 ARRIVED = "The organizer has it"
+UNSENT = "import('/static/data/unsent.js').then((module) => module.all.length)"
 RECORD_EARLY_FORM = """
 window.shownEarly = [];
 new MutationObserver(() => {
@@ -126,17 +129,27 @@ def enqueue(page: Page) -> None:
     shows(page, "#count", "0 added")
 
 
-def commits_of(host: Hosted, page: Page) -> list[Committed]:
+def commits_of(host: Hosted, page: Page, items: int) -> list[int]:
+    """Wait until the chain has this many items of the page's person, and return the size of each submission."""
     account = page.evaluate("import('/static/person.js').then((module) => module.currentAccount)")
     history = host.owner.session.reader.history
-    history.refresh()
-    return history.find(Committed, contributor=account)
+
+    def sizes() -> list[int]:
+        history.refresh()
+        return [each.item_count for each in history.find(Committed, contributor=account)]
+
+    eventually(lambda: sum(sizes()) >= items, "commitment")
+    return sizes()
 
 
 def revocations(host: Hosted) -> int:
     history = host.owner.session.reader.history
     history.refresh()
     return len(history.find(Revoked))
+
+
+def last_upload(host: Hosted) -> Upload:
+    return host.folder.collections.all()[0].uploads()[-1]
 
 
 def withdraw(page: Page) -> None:
@@ -181,9 +194,10 @@ def test_a_person_records_loses_the_storage_and_withdraws_with_the_link(
     later.get_by_label("Paste your personal link").fill(link)
     tap(later, "Open my link")
     tap(later, "Yes, I am Ada")
+    assert commits_of(host, page, 1) == [1]
     withdrawn = revocations(host)
     withdraw(later)
-    assert revocations(host) == withdrawn + 1
+    eventually(lambda: revocations(host) == withdrawn + 1, "revocation")
     check_layout(later, "people-withdrawn")
     page.reload()
     shows(page, "#submitted", "You have withdrawn")
@@ -210,13 +224,13 @@ def test_in_firefox_too_the_link_is_enough_to_withdraw(host: Hosted, tmp_path: P
         tab.find(f"//*[@id='submitted']//p[contains(., '{ARRIVED}')]")
         link = tab.evaluate("document.getElementById('person-link').value")
 
-    withdrawn = revocations(host)
+    assert not last_upload(host).withdrawn
     with firefox(tmp_path / "second") as tab:
         tab.open(link)
         for name in ("Yes, I am Fola", "Withdraw", "Yes, withdraw it"):
             press(tab, name)
-        tab.find("//*[@id='submitted']//p[contains(., 'You have withdrawn')]")
-    assert revocations(host) == withdrawn + 1
+        tab.find("//*[@id='submitted']//h4[contains(., 'You have withdrawn')]")
+    assert last_upload(host).withdrawn
 
 
 def test_two_people_share_a_phone(host: Hosted, phone: BrowserContext) -> None:
@@ -238,7 +252,8 @@ def test_two_people_share_a_phone(host: Hosted, phone: BrowserContext) -> None:
     phone.unroute(UPLOAD)
     page = start(phone, link, "Chidi")
     shows(page, "#saved-groups", "No details given")
-    shows(page, "#unsent-count", "Not sent yet: 1")  # what Bola had submitted has gone out under Bola's name
+    eventually(lambda: page.evaluate(UNSENT) == 1, "upload of what Bola had submitted")
+    shows(page, "#unsent-count", "Nothing waits")
     shows(page, "#count", "0 added")
     expect(page.locator("#submissions")).to_be_hidden()
     add(page, 700)
@@ -255,7 +270,7 @@ def test_two_people_share_a_phone(host: Hosted, phone: BrowserContext) -> None:
     shows(page, "#saved-groups", "dialect: northern")
     shows(page, "#items", kept)
     shows(page, "#submitted", ARRIVED)
-    assert [each.item_count for each in commits_of(host, page)] == [1]
+    assert commits_of(host, page, 1) == [1]
 
 
 def test_switching_asks_first_if_the_page_could_not_load_again(host: Hosted, phone: BrowserContext) -> None:
@@ -321,7 +336,7 @@ def test_the_page_opens_and_records_offline_and_sends_one_submission_later(
     phone.set_offline(False)
     shows(page, "#submitted", ARRIVED)
     shows(page, "#unsent-count", "Nothing waits")
-    assert [each.item_count for each in commits_of(host, page)] == [2]
+    assert commits_of(host, page, 2) == [2]
     cached = page.evaluate(
         "caches.keys().then(async ([name]) => (await (await caches.open(name)).keys()).map((each) => each.url))"
     )
@@ -359,8 +374,8 @@ def test_a_closed_tab_a_lost_answer_and_full_storage_lose_and_repeat_nothing(
 
     page = open_page(phone, url)
     shows(page, "#unsent-count", "Nothing waits")
-    expect(page.locator("#submitted article", has_text=ARRIVED)).to_have_count(2, timeout=TIMEOUT_MS)
-    assert [each.item_count for each in commits_of(host, page)] == [1, 1]
+    shows(page, "#submitted", f"{ARRIVED}. Items: 2.")
+    assert commits_of(host, page, 2) == [1, 1]
 
 
 def own(route: Route) -> dict[str, str]:
@@ -375,10 +390,9 @@ def test_unsent_recordings_outlast_their_campaign_and_keep_their_sentences(
     page = join_page(phone, on_lan(host.page_link()), "Hauwa")
     page.get_by_label("Campaign").select_option(label="Monday")
     tap(page, "Continue")
-    # The host reports the first as failed, the second is queued, and the third is a draft.
+    # The host loses the first, the second is queued, and the third is a draft.
     page.route(UPLOAD, lambda route: route.fulfill(json={"id": "lost", "commitment": "0x01"}))
-    status = {"stage": "queued"}
-    page.route("**/data/submissions/lost", lambda route: route.fulfill(json=status))
+    page.route("**/data/given?*", lambda route: route.abort())
     failed = add(page, 500)
     submit(page)
     page.route(UPLOAD, lambda route: route.abort())
@@ -386,7 +400,7 @@ def test_unsent_recordings_outlast_their_campaign_and_keep_their_sentences(
     enqueue(page)
     drafted = add(page, 900)
     first.cancel()
-    status["stage"] = "failed"
+    page.unroute("**/data/given?*")
     shows(page, "#leftovers", "This campaign has closed")
     shows(page, "#unsent-count", "Not sent yet: 3")
     page.unroute_all()
@@ -453,7 +467,12 @@ def test_what_a_campaign_has_no_room_for_stays_on_the_phone(host: Hosted, phone:
     submit(page)
     shows(page, "#admission", "no room for more")
     expect(page.locator("#leftovers .cell")).to_have_text(sentences[2:])
-    expect(page.locator("#submitted article", has_text=ARRIVED)).to_have_count(2, timeout=TIMEOUT_MS)
+    shows(page, "#leftovers", "no room for these now")
+    assert commits_of(host, page, 2) == [1, 1]
+
+    page.unroute("**/admission*")  # as when the organizer raises the target
+    page.reload()
+    shows(page, "#submitted", f"{ARRIVED}. Items: 3.")
 
 
 def test_no_form_is_shown_before_its_campaign(host: Hosted, phone: BrowserContext) -> None:

@@ -112,7 +112,7 @@ def test_an_old_phone_joins_records_sends_and_withdraws(
     expect(page.locator("#compute-button")).to_be_hidden()
     submit(page)
     shows(page, "#submitted", ARRIVED)
-    assert [each.item_count for each in commits_of(host, page)] == [1]
+    assert commits_of(host, page, 1) == [1]
     withdraw(page)
 
 
@@ -170,7 +170,7 @@ def test_a_messenger_that_refuses_the_microphone_leaves_two_ways(host: Hosted, p
     page = start(phone, host.page_link(), "Efe")
     expect(page.get_by_text("Pick a recording")).to_be_hidden()
     page.get_by_role("button", name="Record", exact=True).tap()
-    shows(page, "#fields", "copy your personal link above, and paste it into Chrome or Safari")
+    shows(page, "#fields", "copy your personal link below, and paste it into Chrome or Safari")
     check_layout(page, "people-messenger")
     for count in (1, 2):
         expect(page.get_by_text("Pick a recording")).to_be_visible()
@@ -217,5 +217,5 @@ def test_recordings_pass_the_limit_of_nginx_as_one_submission(
         submit(page)
         shows(page, "#submitted", ARRIVED)
         shows(page, "#unsent-count", "Nothing waits")
-    assert [each.item_count for each in commits_of(host, page)] == [len(clips)]
+    assert commits_of(host, page, len(clips)) == [len(clips)]
     assert ('" 413 ' in (tmp_path / "access.log").read_text()) == bool(settings)

@@ -19,9 +19,11 @@ from playwright.sync_api import Browser, BrowserContext, Page, Route, expect
 from harness.microphone import Microphone
 from harness.phone_page import TIMEOUT_MS, join_page, new_phone, open_page, shows, submit
 from hydra_node import Campaign, CampaignRequest
-from hydra_node.chain.bindings.events import Committed, Revoked
+from hydra_node.chain.bindings.events import Revoked
 from hydra_node.datasets import audio
 from hydra_node.gateway.translation import WORDS_FILE, Translation
+from tests.browser.gateway.test_people import commits_of
+from tests.support.computers import eventually
 from tests.support.gateway import check_layout, phone_browser
 from tests.support.hosting import Hosted, hosted
 
@@ -114,7 +116,7 @@ def test_a_recording_is_heard_redone_and_sent_once_over_a_bad_link(
     campaign, link = invite_to_read(host, tmp_path, "dialect", ["Good morning", "It rains today", "See you soon"])
     page = join(new_phone(browser, permissions=["microphone"]), link, campaign)
     page.get_by_label("dialect").fill("northern")
-    for term in ("Your voice can identify you", "license CC0-1.0"):
+    for term in ("Your voice can identify you", "It is only for this group"):
         expect(page.get_by_text(term)).to_be_visible()
     check_layout(page, "rows-groups")
     tap(page, "Continue")
@@ -150,9 +152,7 @@ def test_a_recording_is_heard_redone_and_sent_once_over_a_bad_link(
     submit(page)
     shows(page, "#submitted", "The organizer has it")
     shows(page, "#count", "0 added")
-    history = host.owner.session.reader.history
-    history.refresh()
-    assert [each.item_count for each in history.find(Committed, job_id=campaign.number)] == [1]
+    assert commits_of(host, page, 1) == [1]
     assert page.page_errors() == []
 
 
@@ -266,8 +266,12 @@ def test_a_table_row_is_exact_and_is_withdrawn_from_another_phone(
     page.reload()
     shows(page, "#submitted", "You have withdrawn")
     history = host.owner.session.reader.history
-    history.refresh()
-    assert len(history.find(Revoked, job_id=campaign.number)) == 1
+
+    def is_revoked() -> bool:
+        history.refresh()
+        return len(history.find(Revoked, job_id=campaign.number)) == 1
+
+    eventually(is_revoked, "revocation")
 
 
 def test_typed_cells_are_read_as_they_were_meant(host: Hosted, browser: Browser, tmp_path: Path) -> None:
@@ -328,7 +332,7 @@ def test_one_file_translates_every_word_and_mirrors_the_page(
         assert page.evaluate("add.getBoundingClientRect().x < skip.getBoundingClientRect().x")
         assert english_words(page) == []
         submit(page, "شكرًا")
-        page.locator("#submitted button").tap()
+        page.locator("#submitted .controls button").last.tap()
         expect(page.get_by_role("dialog")).to_be_visible()
         assert english_words(page) == []
 

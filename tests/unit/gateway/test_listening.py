@@ -12,7 +12,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from hydra_node.chain.bindings.events import Committed, JobOpened, Revealed, Revoked
+from hydra_node.chain.bindings.events import JobOpened, Revoked
 from hydra_node.collection.folder import Collections
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
@@ -298,7 +298,8 @@ def test_only_the_confirmed_hear_a_clip_and_learn_no_name(page: Page, monkeypatc
     confirmed, newcomer = page.join("Ada"), page.join("Ada again", PersonState.UNCONFIRMED)
     clip = page.ask(confirmed, "listen")
     assert clip.keys() == {"ticket", "cells"} and "Sentence number 0." in str(clip) and "coast" not in str(clip)
-    assert page.ask(newcomer, "status") == {"may_listen": False, "dropped": []}
+    assert page.ask(confirmed, "status") == {"may_listen": True}
+    assert page.ask(newcomer, "status") == {"may_listen": False}
     with pytest.raises(HydraError, match="confirmed"):
         page.ask(newcomer, "listen")
     with pytest.raises(HydraError, match="confirmed"):
@@ -333,18 +334,6 @@ def test_a_request_that_has_waited_gets_no_clip_after_a_new_link_or_a_removal(pa
         page.ask(thief, "listen")
     with pytest.raises(HydraError, match="confirmed"):
         page.ask(eve, "listen")
-
-
-def test_only_the_speaker_learns_of_a_drop(page: Page) -> None:
-    speaker, other = page.join("Ada", PersonState.UNCONFIRMED), page.join("Bo")
-    fields = {"job_id": 1, "submission_id": 9, "item_count": 1, "fee": 0}
-    page.campaign.history.emit(Committed, **fields, contributor=speaker.account, invitation=speaker.account)
-    page.campaign.history.emit(Revealed, job_id=1, submission_id=9)
-    page.campaign.page.write("UPDATE submissions SET contributor = ? WHERE submission = ?", [(speaker.account, FIRST)])
-    page.campaign.vote(3, "cut_off")
-    page.campaign.vote(4, "cut_off")
-    assert page.ask(speaker, "status")["dropped"] == [{"commitment": "0x01", "item": 0, "reason": "cut_off"}]
-    assert page.ask(other, "status") == {"may_listen": True, "dropped": []}
 
 
 def test_nobody_hears_a_clip_once_the_chain_has_its_withdrawal(page: Page) -> None:

@@ -8,11 +8,12 @@ import pytest
 
 from hydra_node.errors import HydraError
 from hydra_node.gateway.translation import WORDS_FILE, Translation
+from hydra_node.protocol.campaigns import wording
 from hydra_validator.scoring.rule import REASONS
 from scripts import page_words
 
 LICENSE = "You give it under the license {license}."
-NOT_SHOWN = {"Hydra submissions", "Commit", "Redeem", "Revoke", "Bearer ${person.secret}"}
+NOT_SHOWN = {"Hydra submissions", "Commit", "Redeem", "Revoke", "Bearer ${person.secret}", "Only for this group"}
 
 
 def write(folder: Path, **fields: object) -> Path:
@@ -34,8 +35,13 @@ def test_no_script_has_words_that_bypass_the_file() -> None:
 
 
 def test_the_page_has_words_for_every_rejection_by_the_scorer() -> None:
-    script = (page_words.STATIC / "data" / "submissions.js").read_text(encoding="utf-8")
+    script = (page_words.STATIC / "data" / "reasons.js").read_text(encoding="utf-8")
     assert set(REASONS) - {"", "unchecked"} <= set(re.findall(r'([\w-]+)"?: t\(', script))
+
+
+def test_the_organizers_page_proposes_the_consent_that_phones_can_translate() -> None:
+    document = (page_words.PACKAGE / "dashboard" / "static" / "index.html").read_text(encoding="utf-8")
+    assert f">{wording.CONSENT}</textarea>" in document
 
 
 def test_the_layout_names_no_side() -> None:

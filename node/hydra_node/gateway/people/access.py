@@ -34,7 +34,14 @@ REMOVED = "The organizer has removed you. You can still withdraw what you gave."
 NOT_CONFIRMED = "The organizer has to confirm you before you can compute."
 MAX_TICKETS = 10_000
 TICKET_SECONDS = 30.0
-_FOR_REMOVED = ("/people/me", "/data/accounts/{account}", "/data/withdrawals")
+_FOR_REMOVED = (
+    "/people/me",
+    "/data/accounts/{account}",
+    "/data/withdrawals",
+    "/data/given",
+    "/data/given/{collection}/{key}",
+    "/data/given/withdraw",
+)
 _SOCKET = "/compute/socket/{job}"
 _PERSON = web.RequestKey("person", Person)
 
@@ -147,7 +154,7 @@ class AccessApi:
     async def guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Middleware that refuses a request to a `GUARDED` route without a valid link.
 
-        A removed person may only withdraw.
+        A removed person may only list, hear and withdraw what they gave.
         """
         route = _route_of(request)
         if route.startswith(GUARDED):

@@ -39,7 +39,7 @@ _HEAD_BYTES = 80  # of the JSON file, which begins with its checksum
 _log = logging.getLogger(__name__)
 
 
-class Row(msgspec.Struct, frozen=True):
+class PersonRow(msgspec.Struct, frozen=True):
     """All that a host stores about one person. The times of changes are Unix times, or 0 if there has been none."""
 
     number: int
@@ -56,7 +56,7 @@ class Row(msgspec.Struct, frozen=True):
     link_changed_at: float = 0.0
 
     def __repr__(self) -> str:
-        return f"Row({self.number})"  # the other fields must not reach a log
+        return f"PersonRow({self.number})"  # the other fields must not reach a log
 
 
 class _Copy(msgspec.Struct):
@@ -65,7 +65,7 @@ class _Copy(msgspec.Struct):
     people: msgspec.Raw
 
 
-_COLUMNS = ", ".join(Row.__struct_fields__)
+_COLUMNS = ", ".join(PersonRow.__struct_fields__)
 
 
 def hash_secret(secret: str) -> bytes:
@@ -89,11 +89,11 @@ class PeopleFiles:
     def __init__(self, file: Path) -> None:
         self._database = file
         self._copy = file.with_suffix(COPY_SUFFIX)
-        self._known: tuple[bytes, Sequence[Row]] = (b"", ())  # the head of the copy, and the rows
+        self._known: tuple[bytes, Sequence[PersonRow]] = (b"", ())  # the head of the copy, and the rows
         with self._locked():
             self._mend()
 
-    def rows(self) -> Sequence[Row]:
+    def rows(self) -> Sequence[PersonRow]:
         """Return the current rows, which are the same object until they change.
 
         Unless a file is damaged, this does not wait for a change that is being written. Every request calls it.
@@ -107,7 +107,7 @@ class PeopleFiles:
         return self._known[1]
 
     @contextlib.contextmanager
-    def changing(self) -> Iterator[list[Row]]:
+    def changing(self) -> Iterator[list[PersonRow]]:
         """Yield the rows for one thread of one process to change, and then write them to both files durably."""
         with self._locked():
             rows = list(self._mend())
@@ -128,7 +128,7 @@ class PeopleFiles:
         except (OSError, sqlite3.Error) as error:
             raise HydraError(f"the host cannot save this ({error})", remedy="free some disk space on it") from error
 
-    def _mend(self) -> Sequence[Row]:
+    def _mend(self) -> Sequence[PersonRow]:
         """Return the rows, and write the files again unless both hold exactly those. The caller has the lock."""
         copy = self._read_copy()
         copied = copy[1] if copy else self._known[1] or None
@@ -156,7 +156,7 @@ class PeopleFiles:
         self._known = (self._head(), rows)
         return rows
 
-    def _require_whole(self, stored: Sequence[Row] | None) -> None:
+    def _require_whole(self, stored: Sequence[PersonRow] | None) -> None:
         """Raise HydraError unless the database can do without its copy. Starting afresh would hide the loss."""
         is_new = not self._copy.exists() and _is_empty(self._database)
         if not is_new and (stored is None or not all(map(_is_intact, stored))):
@@ -170,7 +170,7 @@ class PeopleFiles:
         except FileNotFoundError:
             return b""
 
-    def _read_copy(self) -> tuple[bytes, Sequence[Row]] | None:
+    def _read_copy(self) -> tuple[bytes, Sequence[PersonRow]] | None:
         """Return the head and the rows of the JSON file, or None if it is missing or damaged."""
         try:
             data = filesystem.read_shared(self._copy)
@@ -181,9 +181,9 @@ class PeopleFiles:
             return None
         if copy.format > FORMAT:
             raise NewerFormatError.of(self._copy)
-        return data[:_HEAD_BYTES], msgspec.json.decode(copy.people, type=list[Row])
+        return data[:_HEAD_BYTES], msgspec.json.decode(copy.people, type=list[PersonRow])
 
-    def _read_database(self) -> list[Row] | None:
+    def _read_database(self) -> list[PersonRow] | None:
         """Return the rows of the database, or None if it is missing or damaged."""
         if _is_empty(self._database):
             return None
@@ -192,8 +192,8 @@ class PeopleFiles:
                 if db.execute("PRAGMA integrity_check").fetchall() != [("ok",)]:
                     return None
                 found = db.execute(f"SELECT {_COLUMNS} FROM people ORDER BY number").fetchall()  # noqa: S608
-            named = [dict(zip(Row.__struct_fields__, each, strict=True)) for each in found]
-            return msgspec.convert(named, list[Row], builtin_types=[bytes])
+            named = [dict(zip(PersonRow.__struct_fields__, each, strict=True)) for each in found]
+            return msgspec.convert(named, list[PersonRow], builtin_types=[bytes])
         except (msgspec.ValidationError, UnicodeDecodeError):
             return None
         except NewerFormatError:
@@ -207,7 +207,7 @@ class PeopleFiles:
             raise
 
 
-def _reconcile(copied: Sequence[Row], stored: Sequence[Row]) -> list[Row]:
+def _reconcile(copied: Sequence[PersonRow], stored: Sequence[PersonRow]) -> list[PersonRow]:
     """Return the rows of the JSON file, with what only the database has, as when an older JSON file was put back."""
     rows = {each.number: each for each in copied}
     accounts = {each.account for each in copied}
@@ -220,7 +220,7 @@ def _reconcile(copied: Sequence[Row], stored: Sequence[Row]) -> list[Row]:
     return [rows[number] for number in sorted(rows)]
 
 
-def with_later_changes(row: Row, other: Row) -> Row:
+def with_later_changes(row: PersonRow, other: PersonRow) -> PersonRow:
     """Return a person's row with the state and the link of their `other` row, each if it has changed later."""
     if other.state_changed_at > row.state_changed_at:
         row = replace(row, state=other.state, state_changed_at=other.state_changed_at)
@@ -229,7 +229,7 @@ def with_later_changes(row: Row, other: Row) -> Row:
     return row
 
 
-def _is_intact(row: Row) -> bool:
+def _is_intact(row: PersonRow) -> bool:
     """Return whether a row's secret and key are undamaged. SQLite does not notice a wrong byte within a value."""
     return row.secret_hash == hash_secret(row.secret) and Wallet.from_key(row.key).address == row.account
 
@@ -242,15 +242,15 @@ def _checksum(version: int, people: bytes) -> str:
     return hashlib.sha256(b"%d %b" % (version, people)).hexdigest()
 
 
-def _encode(rows: Sequence[Row]) -> bytes:
+def _encode(rows: Sequence[PersonRow]) -> bytes:
     people = msgspec.json.encode(rows)
     return msgspec.json.encode(_Copy(_checksum(FORMAT, people), FORMAT, msgspec.Raw(people)))
 
 
-def _write(file: Path, rows: Sequence[Row]) -> None:
+def _write(file: Path, rows: Sequence[PersonRow]) -> None:
     filesystem.write_private(file.with_suffix(COPY_SUFFIX), _encode(rows))
     file.touch(mode=0o600)  # it holds private keys, and SQLite would create it readable for other users
-    insert = f"INSERT INTO people ({_COLUMNS}) VALUES ({', '.join('?' * len(Row.__struct_fields__))})"  # noqa: S608
+    insert = f"INSERT INTO people ({_COLUMNS}) VALUES ({', '.join('?' * len(PersonRow.__struct_fields__))})"  # noqa: S608
     with contextlib.closing(open_database(file, _MIGRATIONS)) as db, transaction(db):
         db.execute("DELETE FROM people")
         db.executemany(insert, map(astuple, rows))

@@ -30,8 +30,6 @@ from hydra_node.roles.sponsor.campaigns.review.exchange import serve_votes
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewLedger
 from hydra_node.web.server import read_json
 
-MAX_SHOWN_DROPS = 50
-
 
 class _Action(StrEnum):
     STATUS = auto()
@@ -47,7 +45,7 @@ class _Request(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ListeningApi:
-    """The HTTP route /listening, with which a person checks others' recordings, and sees their own dropped ones.
+    """The HTTP route /listening, with which a person checks others' recordings.
 
     Only a host's own page may offer this route, since sponsors accept votes from no other gateway.
 
@@ -109,7 +107,7 @@ class ListeningApi:
         is_running = delivery is not None and campaign is not None and not job_state(history, campaign).ended_at
         may_listen = is_running and person.state is PersonState.CONFIRMED
         if asked.action is _Action.STATUS:
-            return {"may_listen": may_listen, "dropped": self._dropped(asked.campaign, person.account)}
+            return {"may_listen": may_listen}
         if delivery is None or not may_listen:
             raise HydraError("only people whom the organizer has confirmed can listen, until the campaign ends")
         listener = votes.ClipListener(asked.campaign, person.account)
@@ -127,12 +125,3 @@ class ListeningApi:
         cells = items.parse(delivery.columns, item)
         # A preview omits the columns of groups, such as the speaker's name.
         return {"ticket": clip.ticket, "cells": preview_row(delivery.columns, cells, PROMPT_SIDE)}
-
-    def _dropped(self, campaign: int, account: str) -> list[dict[str, Any]]:
-        """Return the latest of an account's clips that listeners or the sponsor have dropped, each with the reason."""
-        query = """SELECT commitment, item, drop_reason FROM reviewed WHERE campaign = ? AND contributor = ?
-            AND state = 'dropped' AND NOT is_withdrawn ORDER BY submission DESC, item LIMIT ?"""
-        return [
-            {"commitment": f"0x{commitment.hex()}", "item": item, "reason": reason}
-            for commitment, item, reason in self._ledger.read(query, campaign, account, MAX_SHOWN_DROPS)
-        ]

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
-from hydra_node.gateway.people.copies import PeopleFiles, Row, hash_secret, time_after, with_later_changes
+from hydra_node.gateway.people.copies import PeopleFiles, PersonRow, hash_secret, time_after, with_later_changes
 
 MAX_NAME_LENGTH = 40
 _JOINERS = "\u200c\u200d"  # invisible, but Persian and Indic scripts need them to spell names
@@ -75,7 +75,7 @@ class Person:
 class _Index:
     """The people of one version of the table, by what requests look them up."""
 
-    def __init__(self, rows: Sequence[Row]) -> None:
+    def __init__(self, rows: Sequence[PersonRow]) -> None:
         self.rows = rows
         self.people = [_person(each) for each in rows]
         self.by_secret_hash = {row.secret_hash: person for row, person in zip(rows, self.people, strict=True)}
@@ -161,7 +161,9 @@ class PeopleStore:
                     "Otherwise, add something to the name."
                 )
             now = f"{datetime.now(UTC):%Y-%m-%d %H:%M:%S}"
-            row = Row(_next_number(rows), name, PersonState.UNCONFIRMED, invitation, *credentials, fold_name(name), now)
+            row = PersonRow(
+                _next_number(rows), name, PersonState.UNCONFIRMED, invitation, *credentials, fold_name(name), now
+            )
             rows.append(row)
         return _person(row)
 
@@ -221,15 +223,15 @@ class PeopleStore:
         return index
 
 
-def _person(row: Row) -> Person:
+def _person(row: PersonRow) -> Person:
     return Person(row.number, row.name, PersonState(row.state), row.invitation, row.account, row.key, row.secret)
 
 
-def _next_number(rows: Sequence[Row]) -> int:
+def _next_number(rows: Sequence[PersonRow]) -> int:
     return max((each.number for each in rows), default=0) + 1
 
 
-def _beside(rows: Sequence[Row], row: Row) -> Row:
+def _beside(rows: Sequence[PersonRow], row: PersonRow) -> PersonRow:
     """Return a person's row with a number and a name that none of `rows` has."""
     taken = {each.folded_name for each in rows}
     names = itertools.chain([row.name], (f"{row.name[: MAX_NAME_LENGTH - 4]} {count}" for count in itertools.count(2)))

@@ -66,7 +66,10 @@ export async function refreshProfile() {
 
 function showState(state) {
   showText("person-state", STATES[state] ?? "");
+  if (document.body.dataset.state === state) return;
   document.body.dataset.state = state;
+  // Only what stops the person comes before the sentence to read.
+  at(state === "unconfirmed" ? "own-link" : "person").after(at("person-state"));
 }
 
 async function forget() {

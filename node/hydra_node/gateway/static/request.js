@@ -10,6 +10,7 @@ const PROBE_TIMEOUT_MS = 5000;
 const PART_BYTES = 1_000_000; // by default, nginx refuses a request of more than 1 MiB
 const MIN_PART_BYTES = 8000;
 const TOO_LARGE = 413;
+const FROM_PROXY = /^(502|504|5[23]\d)$/; // the last ones are Cloudflare's
 
 /** Names this page's upload, of which it has one at a time. Starting another replaces what is left of the last. */
 const uploadName = bytesToHex(crypto.getRandomValues(new Uint8Array(16)));
@@ -32,14 +33,19 @@ function timeout(milliseconds) {
  */
 async function request(url, options, person = undefined) {
   const headers = { ...options.headers, ...authorization(person) };
-  const response = await fetch(url, { ...options, headers }).catch((cause) => {
-    throw Object.assign(new Error(t("The gateway cannot be reached."), { cause }), { isUnreachable: true });
-  });
-  if (response.ok) return response.json();
-  // The gateway explains a failure in plain text. A proxy sends a whole web page, or nothing.
-  const text = /html/.test(response.headers.get("Content-Type")) ? "" : await response.text();
-  const message = translateMessage(text) || t("The gateway cannot be reached.");
-  throw Object.assign(new Error(message), { status: response.status });
+  const response = await fetch(url, { ...options, headers, cache: "no-store" }).catch(failToReach);
+  const { ok, status } = response;
+  if (ok) return response.json().catch(failToReach); // a hotel's Wi-Fi answers with its own page
+  // The gateway explains a failure in plain text. A proxy sends a whole web page, nothing, or a status of its own.
+  const isPlain = /^text\/plain/.test(response.headers.get("Content-Type")) && !FROM_PROXY.test(String(status));
+  const text = isPlain ? await response.text().catch(failToReach) : "";
+  if (status !== TOO_LARGE && /^\s*(<|$)/.test(text)) failToReach(response);
+  throw Object.assign(new Error(translateMessage(text) || t("The gateway cannot be reached.")), { status });
+}
+
+/** @returns {never} */
+function failToReach(cause) {
+  throw Object.assign(new Error(t("The gateway cannot be reached."), { cause }), { isUnreachable: true });
 }
 
 /** Return whether the gateway serves its page at this moment. */

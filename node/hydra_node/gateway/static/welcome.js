@@ -5,10 +5,12 @@ import * as unsent from "./data/unsent.js";
 import { askVisitor, at, field, h, reporting } from "./dom.js";
 import { knownPeople, lastPerson, rememberPerson, switchTo } from "./person.js";
 import { getJson, postJson } from "./request.js";
+import { bytesToHex } from "./vendor/blake3.js";
 import { t } from "./words.js";
 
 const CODE = "hydra-class"; // it is kept, so that the next person on this phone need not scan it again
-const JOIN_TIMEOUT_MS = 600_000; // a whole class joins at once, and whoever gives up loses the answer with the link
+const ATTEMPT = "hydra-join"; // a secret by which the host recognizes a repeated tap on Join, if its answer was lost
+const JOIN_TIMEOUT_MS = 60_000; // a whole class joins at once
 const CLASS_LINK = /^#class=([0-9a-f]{32})/;
 const PERSON_LINK = /#person=([0-9a-f]{32})/;
 
@@ -40,11 +42,14 @@ function showKnownPeople() {
 }
 
 async function join() {
-  field("join").disabled = true; // a second tap would be told that the name is taken
+  field("join").disabled = true;
   try {
-    const answers = { name: field("join-name").value, consent: field("join-consent").checked };
+    const attempt = localStorage.getItem(ATTEMPT) ?? bytesToHex(crypto.getRandomValues(new Uint8Array(16)));
+    localStorage.setItem(ATTEMPT, attempt);
+    const answers = { name: field("join-name").value, consent: field("join-consent").checked, attempt };
     const person = await postJson("/people", { code: localStorage.getItem(CODE), ...answers }, JOIN_TIMEOUT_MS);
     rememberPerson(person);
+    localStorage.removeItem(ATTEMPT);
     switchTo(person.account);
   } finally {
     field("join").disabled = false;

@@ -24,6 +24,12 @@ function isolate(value) {
   return translation.direction === "rtl" ? `\u2068${value}\u2069` : String(value);
 }
 
+/** Translate a campaign's title or consent if it consists of Hydra's own sentences. A sponsor's words stay as they are. */
+export function translateDefault(text) {
+  const sentences = text.replace(/\. /g, ".\n").split("\n");
+  return sentences.every((each) => words.has(each)) ? sentences.map((each) => words.get(each)).join(" ") : text;
+}
+
 /** Translate a message of the gateway, whose values are already filled in. Semicolons separate its clauses. */
 export function translateMessage(message) {
   return message.slice(0, MAX_MESSAGE).split("; ").map(translateClause).join("; ");

@@ -120,18 +120,42 @@ function trim(waveform) {
 // One element for all clips, so that two never play at once. Unlike Web Audio, it ignores an iPhone's mute switch.
 const player = document.querySelector("audio");
 
-/** Return a button that plays exactly the samples of `clip`. */
+/** Return a button that plays exactly the samples of `clip`. It gets the class "heard" once it has played them all. */
 export function playButton(clip) {
-  const play = reporting("add-status", async () => {
-    URL.revokeObjectURL(player.src);
-    player.src = URL.createObjectURL(toWav(clip));
-    await player.play().catch((cause) => {
-      const isInterrupted = cause.name === "AbortError"; // by the next tap
-      if (!isInterrupted) throw new Error(t("This browser cannot play the recording."), { cause });
-    });
-  });
+  const click = reporting("add-status", () => play(clip, button));
   const seconds = (clip.length / SAMPLE_RATE).toFixed(1);
-  return h("button", { type: "button", class: "secondary play", click: play }, t("Play ({seconds} s)", { seconds }));
+  const button = h("button", { type: "button", class: "secondary play", click }, t("Play ({seconds} s)", { seconds }));
+  return button;
+}
+
+/** Return a button that plays the clip that `fetchClip` returns, and shows a failure in the element `status`. */
+export function fetchingPlayButton(fetchClip, status) {
+  let clip;
+  const click = reporting(status, async () => {
+    if (!clip) {
+      player.load(); // an iPhone lets a player start later only if it was used during a tap
+      button.disabled = true;
+      clip = await fetchClip().finally(() => {
+        button.disabled = false;
+      });
+    }
+    await play(clip, button);
+  });
+  const button = h("button", { type: "button", class: "secondary play", click }, t("Play"));
+  return button;
+}
+
+async function play(clip, button) {
+  URL.revokeObjectURL(player.src);
+  player.src = URL.createObjectURL(toWav(clip));
+  player.onended = () => {
+    button.classList.add("heard");
+    button.dispatchEvent(new Event("hydra-heard", { bubbles: true }));
+  };
+  await player.play().catch((cause) => {
+    const isInterrupted = cause.name === "AbortError"; // by the next tap
+    if (!isInterrupted) throw new Error(t("This browser cannot play the recording."), { cause });
+  });
 }
 
 export function stopPlaying() {

@@ -3,7 +3,7 @@
 import { at, field, h, showFacts, showProgress, showText } from "../dom.js";
 import { formatTokens, formatWait } from "../format.js";
 import { getJson } from "../request.js";
-import { language, t } from "../words.js";
+import { language, t, translateDefault } from "../words.js";
 import { canCollect } from "./fields.js";
 import { columnsAsked, listEntry, parsePreviews } from "./items.js";
 
@@ -13,7 +13,7 @@ const GROUP_ONLY = "Only for this group"; // as in datasets/lineage.py
 /** Show what does not change while a campaign is open: its title, instructions, languages, license and consent. */
 export function showBrief(campaign) {
   const { number, license } = campaign;
-  at("data-title").replaceChildren(task(campaign), h("span", {}, h("bdi", {}, campaign.title)));
+  at("data-title").replaceChildren(task(campaign), h("span", {}, h("bdi", {}, translateDefault(campaign.title))));
   at("instructions").textContent = campaign.instructions;
   at("examples").replaceChildren();
   at("examples-title").hidden = true;
@@ -33,7 +33,7 @@ export function showBrief(campaign) {
     license === GROUP_ONLY
       ? t("It is only for this group, and may not be published.")
       : t("You give it under the license {license}.", { license });
-  at("consent-text").textContent = campaign.consent;
+  at("consent-text").textContent = translateDefault(campaign.consent);
   field("consent").checked = false;
 }
 

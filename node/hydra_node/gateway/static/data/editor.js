@@ -1,5 +1,6 @@
 // The part of the form in which the visitor makes the next item: its prompt, and a field for each column. Columns that
 // describe the visitor, such as a dialect, are called groups, and are asked only once.
+// A recording or photo is stored as soon as it is taken, as an unsent item that this tab holds until it is added.
 
 import { at, field, h, reporting, showText } from "../dom.js";
 import { t } from "../words.js";
@@ -8,10 +9,14 @@ import { Fields, options, photoPickers } from "./fields.js";
 import { checkCell, columnsAsked, previewItem, showCells } from "./items.js";
 import { decodePhoto } from "./photos.js";
 import { PromptQueue } from "./prompts.js";
+import { announce, otherTabs, thisTab } from "./tabs.js";
+import * as unsent from "./unsent.js";
 
 /** @import { Form } from "./form.js" */
 
 const MAX_ERRORS_SHOWN = 3;
+
+const isClosed = (tab) => !otherTabs().some((each) => each.tab === tab);
 
 /** Return the campaign's column of class labels if the visitor chooses one for each item, and otherwise undefined. */
 export function classColumn(campaign) {
@@ -35,6 +40,8 @@ export class Editor {
   _prompts;
   _shownPrompt;
   _isAdding = false;
+  /** @type {{id: number, isStored: boolean} | undefined} The unsent item with the recording or photo in the fields. */
+  _held;
 
   /** @param {Form} form */
   constructor(form) {
@@ -46,7 +53,7 @@ export class Editor {
     const campaign = this._campaign;
     const bulk = bulkColumn(campaign);
     if (campaign.has_prompts) this._prompts = new PromptQueue(campaign, this._form.draftKey());
-    if (!bulk) this._itemFields = Fields.of(columnsAsked(campaign, "each"));
+    if (!bulk) this._itemFields = Fields.of(columnsAsked(campaign, "each"), new Map(), () => this._hold());
     this._groupFields = Fields.of(columnsAsked(campaign, "once"), this._groups());
     at("group-fields").replaceChildren(...this._groupFields.elements);
     at("fields").replaceChildren(...(bulk ? this._bulkControls(bulk) : this._itemFields.elements));
@@ -57,12 +64,70 @@ export class Editor {
     this.showGroups(!isAnswered && this._groupFields.elements.length > 0);
     this._showPrompt();
     await this._prompts?.load();
-    if (this._form.editor === this) this._showPrompt();
+    // Also from a tab that seems to be open, since it may have crashed. If it has not, it lets go.
+    await this._takeUp(() => true);
+    await this.update();
   }
 
   /** Release the microphone. */
   close() {
+    this._held = undefined;
     this._itemFields.clear();
+  }
+
+  /** Whether the fields hold a recording or photo that is not added yet. */
+  get isHolding() {
+    return Boolean(this._held);
+  }
+
+  /** Whether the visitor can do nothing until the gateway sends prompts. */
+  get isWaiting() {
+    return Boolean(this._prompts) && !this._prompts.current && !this._prompts.isExhausted;
+  }
+
+  /** Store the recordings and photos in the fields, so that they outlast the tab. */
+  async _hold() {
+    if (this._form.editor !== this) return;
+    const held = this._held ?? { id: this._form.newId(), isStored: false };
+    this._held = held;
+    const cells = new Map([...this._groups(), ...this._itemFields.media]);
+    await this._form.store({ id: held.id, cells, prompt: this._prompts?.current, heldBy: thisTab });
+    held.isStored = true;
+  }
+
+  /** Put an item that was never added back into the fields, if there is one whose tab `mayTakeFrom` allows. */
+  async _takeUp(mayTakeFrom) {
+    const draft = this._form.draftKey(this._campaign);
+    const items = unsent.all.filter((item) => item.draft === draft && item.heldBy && mayTakeFrom(item.heldBy));
+    const item = items.find(({ heldBy }) => isClosed(heldBy)) ?? items[0];
+    if (!item || this._form.editor !== this || this._itemFields.isInUse) return;
+    const held = { id: item.id, isStored: false };
+    this._held = held;
+    this._itemFields.showMedia(item.cells);
+    if (this._prompts) this._prompts.current = item.prompt;
+    this._showPrompt();
+    await unsent.save([item], { heldBy: thisTab });
+    held.isStored = true;
+  }
+
+  /** Follow a change of the unsent items, which another tab may have made. */
+  async update() {
+    const isHeld = (item) => item.id === this._held.id && item.heldBy === thisTab;
+    if (this._held?.isStored && !this._isAdding && !unsent.all.some(isHeld)) this.close();
+    await this._prompts?.advance(() => this._itemFields.isInUse);
+    if (this._form.editor === this) this._showPrompt();
+  }
+
+  /** Ask for all prompts again at the next `refresh`. */
+  expirePrompts() {
+    this._prompts?.expire();
+  }
+
+  /** Remove an item from the draft, and ask for its prompt again. */
+  async remove(item) {
+    await unsent.remove([item]);
+    if (item.prompt) this._prompts.offerAgain(item.prompt, this._itemFields.isInUse);
+    await this.update();
   }
 
   get _groupsKey() {
@@ -97,30 +162,39 @@ export class Editor {
     const [cells, prompt] = [this._itemFields.read(), this._prompts?.current];
     if ([...cells.values()].every((value) => value === null)) throw new Error(t("Fill in the fields first."));
     this._isAdding = true;
-    await this._append(cells, prompt).finally(() => {
+    try {
+      await this._append(cells, prompt, this._held?.id);
+      await this._showNext();
+    } finally {
       this._isAdding = false;
-    });
-    this._prompts?.pass(prompt);
-    await this._showNext();
-  }
-
-  async skip() {
-    this._prompts.skip();
-    await this._showNext();
-  }
-
-  /** The next poll fetches prompts in advance, so only a visitor who has none left waits for the gateway. */
-  async _showNext() {
-    this._itemFields.clear();
-    if (this._form.editor !== this) return;
-    this._showPrompt();
+    }
     if (!this._prompts?.current) await this.refresh();
   }
 
-  /** Fetch prompts if few are left, and show the current one. */
-  async refresh() {
-    await this._prompts?.fill(visitorQuery(this._campaign.number));
-    if (this._form.editor === this) this._showPrompt();
+  async skip() {
+    if (this._isAdding || !this._prompts.current) return;
+    const held = this._held;
+    this._prompts.skip();
+    this.close();
+    if (held) await unsent.remove([held]);
+    await this._showNext();
+    // The next poll fetches prompts in advance, so only a visitor who has none left waits for the gateway.
+    if (!this._prompts.current) await this.refresh();
+  }
+
+  async _showNext() {
+    // The prompt changes together with the fields, or a quick tap on Record would answer the old one again.
+    await this._prompts?.advance(() => false);
+    this.close();
+    if (this._form.editor !== this) return;
+    this._showPrompt();
+    await this._takeUp(isClosed);
+  }
+
+  /** Fetch prompts if few are left or the campaign has another `promptsVersion`, and show the current one. */
+  async refresh(promptsVersion = undefined) {
+    await this._prompts?.fill(visitorQuery(this._campaign.number), promptsVersion);
+    await this.update();
   }
 
   _showPrompt() {
@@ -129,12 +203,14 @@ export class Editor {
     const reason = this._prompts?.isExhausted ? t("You have answered or skipped everything.") : t("Preparing …");
     showText("no-prompt", isLacking ? reason : "");
     at("answer").hidden = isLacking;
-    if (prompt !== this._shownPrompt) at("prompt").replaceChildren(...showCells(prompt?.cells ?? []));
+    const isSame = prompt?.index === this._shownPrompt?.index && prompt?.hash === this._shownPrompt?.hash;
+    if (!isSame) at("prompt").replaceChildren(...showCells(prompt?.cells ?? []));
     this._shownPrompt = prompt;
+    announce(this._campaign.number, prompt?.index);
   }
 
-  _append(cells, prompt) {
-    return this._form.append(new Map([...this._groups(), ...cells]), prompt);
+  _append(cells, prompt = undefined, id = this._form.newId()) {
+    return this._form.append({ id, cells: new Map([...this._groups(), ...cells]), prompt });
   }
 
   _bulkControls(column) {

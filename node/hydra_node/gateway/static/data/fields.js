@@ -11,6 +11,9 @@ import { audioField } from "./recorder.js";
  * @property {HTMLElement} element
  * @property {() => any} read Returns the value, or null if there is none. Throws if what was entered is none.
  * @property {() => void} clear
+ * @property {() => boolean} [isInUse] Whether it holds or is taking a recording or photo. Only such fields have these.
+ * @property {() => any} [media] Returns that recording or photo, or null.
+ * @property {(value: any) => void} [show] Puts one back.
  */
 
 const MAX_CHOICES_LISTED = 8;
@@ -28,9 +31,32 @@ export class Fields {
     this._byColumn = byColumn;
   }
 
-  /** Create fields for `columns`. Numbers and open categories start with the `saved` values. */
-  static of(columns, saved = new Map()) {
-    return new Fields(new Map(columns.map((each) => [each, FIELDS[each.kind](each, saved.get(each.name) ?? null)])));
+  /**
+   * Create fields for `columns`. Numbers and open categories start with the `saved` values.
+   * `onTaken` is called after each new recording or photo.
+   */
+  static of(columns, saved = new Map(), onTaken = async () => {}) {
+    const create = (column) => FIELDS[column.kind](column, saved.get(column.name) ?? null, onTaken);
+    return new Fields(new Map(columns.map((each) => [each, create(each)])));
+  }
+
+  /** Whether the visitor has begun to fill them in. */
+  get isInUse() {
+    const isTyped = (element) =>
+      [...element.querySelectorAll("input, textarea, select")].some((control) =>
+        control.type === "radio" ? control.checked : control.value,
+      );
+    return [...this._byColumn.values()].some((each) => each.isInUse?.() ?? isTyped(each.element));
+  }
+
+  /** The recordings and photos by column name, with null for all other columns. */
+  get media() {
+    return new Map([...this._byColumn].map(([column, field]) => [column.name, field.media?.() ?? null]));
+  }
+
+  /** Put back the recordings and photos among these cells. */
+  showMedia(cells) {
+    for (const [column, field] of this._byColumn) field.show?.(cells.get(column.name) ?? null);
   }
 
   get elements() {
@@ -189,20 +215,24 @@ function messagesField(column) {
 }
 
 /** @returns {Field} */
-function imageField(column) {
+function imageField(column, _saved, onTaken) {
   let photo = null;
   const shown = h("div", { class: "picked" });
+  const show = (value) => {
+    photo = value;
+    shown.replaceChildren(...showCells(photo ? [previewCell(column, photo)] : []));
+  };
   const pick = async ([file]) => {
-    photo = await decodePhoto(file, column.shape);
-    shown.replaceChildren(...showCells([previewCell(column, photo)]));
+    show(await decodePhoto(file, column.shape));
+    await onTaken();
   };
   return {
     element: h("div", {}, photoPickers(pick, false), shown),
     read: () => photo,
-    clear() {
-      photo = null;
-      shown.replaceChildren();
-    },
+    isInUse: () => photo !== null,
+    media: () => photo,
+    show,
+    clear: () => show(null),
   };
 }
 

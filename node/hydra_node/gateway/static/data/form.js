@@ -4,7 +4,7 @@ import { at, field, h, reporting, showProgress } from "../dom.js";
 import { currentAccount, currentPerson } from "../person.js";
 import { isHosted } from "../site.js";
 import { get, set } from "../vendor/idb-keyval.js";
-import { t } from "../words.js";
+import { t, translateDefault } from "../words.js";
 import { fetchAdmission, forgetLink, rememberLink, showAdmission } from "./admission.js";
 import { showBrief, showExamples, showNews } from "./brief.js";
 import { classColumn, Editor } from "./editor.js";
@@ -106,7 +106,7 @@ export class Form {
     const numbers = this._campaigns.map((each) => each.number);
     if (numbers.join() === menu.dataset.numbers) return;
     menu.dataset.numbers = numbers.join();
-    const titles = this._campaigns.map((each) => each.title);
+    const titles = this._campaigns.map((each) => translateDefault(each.title));
     menu.replaceChildren(...options(titles, numbers.indexOf(this.chosenNumber)));
   }
 
@@ -127,15 +127,25 @@ export class Form {
   }
 
   /** Store a new item in the draft. Throws if there is no room for it, or if it cannot be stored. */
-  async append(cells, prompt) {
+  async append(item) {
     const most = this._mostItems();
     if (this.items.length >= most) {
       if (isHosted) throw new Error(t("This campaign has no room for more from you. Thank you."));
       throw new Error(t("A submission has at most {most} items.", { most }));
     }
-    this._lastId = Math.max(this._lastId + 1, 1000 * Date.now());
+    await this.store(item);
+  }
+
+  /** Store an item's `id`, `cells` and `prompt` as part of the chosen campaign's draft. */
+  store(item) {
     const place = { campaign: this.campaign, account: currentAccount, draft: this.draftKey(), stage: Stage.DRAFT };
-    await unsent.save([{ id: this._lastId, cells, prompt, ...place }]);
+    return unsent.save([{ ...item, ...place }]);
+  }
+
+  /** Return the ID for a new item. */
+  newId() {
+    this._lastId = Math.max(this._lastId + 1, 1000 * Date.now());
+    return this._lastId;
   }
 
   /** Show the latest state of the chosen campaign, and ask for the visitor's room if that is `isDue` or has changed. */
@@ -150,7 +160,7 @@ export class Form {
       this._admittedAt = latest.items_submitted;
       await this._admit(admission);
     }
-    if (this.admission.room) await this.editor?.refresh();
+    if (this.admission.room) await this.editor?.refresh(latest.prompts_version);
     await showExamples(latest, isChosen);
   }
 
@@ -167,7 +177,7 @@ export class Form {
   /** Return how many items the draft may have. A host's page splits them into several submissions. */
   _mostItems() {
     if (!isHosted) return Math.min(this.campaign.max_items, this.admission.room ?? Infinity);
-    const submitted = unsent.all.filter((item) => item.draft === this.draftKey() && item.stage !== Stage.DRAFT);
+    const submitted = unsent.all.filter((item) => item.draft === this.draftKey() && unsent.isSubmitted(item));
     return Math.max(0, (this.admission.total_room ?? 0) - submitted.length);
   }
 
@@ -196,7 +206,7 @@ export class Form {
     const number = index + 1;
     const label = classColumn(this.campaign);
     const others = columnsAsked(this.campaign, "each").filter((column) => column !== label);
-    const click = reporting("add-status", () => unsent.remove([item]));
+    const click = reporting("add-status", () => this.editor.remove(item));
     const name = t("Remove item {number}", { number });
     const remove = h("button", { type: "button", class: "remove", "aria-label": name, click }, "×");
     return listEntry(previewItem(others, item), label && this._labelMenu(label, item, number), remove);

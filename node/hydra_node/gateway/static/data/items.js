@@ -5,7 +5,13 @@ import { t } from "../words.js";
 import { playButton } from "./audio.js";
 
 /** @typedef {{name: string, text?: string, image?: string, clip?: Int16Array}} Preview A cell as it is shown. */
-/** @typedef {{index: number, hash: string, cells: Preview[]}} Prompt The hash of its content is the same everywhere. */
+/**
+ * @typedef {object} Prompt
+ * @property {number} index
+ * @property {string} hash The hash of its content, which is the same in every campaign.
+ * @property {Preview[]} cells
+ * @property {any} [version] The campaign's `prompts_version` when it was fetched.
+ */
 /**
  * @typedef {object} Item
  * @property {number} id Grows with the time at which it was added.
@@ -15,6 +21,7 @@ import { playButton } from "./audio.js";
  * @property {string} account Whose it is on a host's page.
  * @property {string} draft Names that campaign and that account.
  * @property {string} stage One of the stages in unsent.js.
+ * @property {string} [heldBy] The tab whose fields hold it, until it is added. Cells may then be missing.
  * @property {string} [refusal] Why it has come back into its draft.
  */
 

@@ -2,9 +2,10 @@
 
 import { askVisitor, at, h, reporting, saveFile, showText } from "../dom.js";
 import { postJson } from "../request.js";
-import { t } from "../words.js";
+import { t, translateDefault } from "../words.js";
 import { toArchive } from "./archive.js";
 import { columnsAsked, listEntry, previewItem } from "./items.js";
+import { lacksRoom } from "./outbox.js";
 import * as unsent from "./unsent.js";
 import { Stage } from "./unsent.js";
 
@@ -17,17 +18,21 @@ const MAX_MATCHED = 1000; // so many hashes fit into a request
  * @param {Form} form
  */
 export function showUnsent(form) {
-  const [count, own] = [unsent.all.length, unsent.ownedBy()];
+  const own = unsent.ownedBy();
+  const count = own.length;
   const heading = t("Not sent yet: {count}", { count });
   showText("unsent-title", heading);
   showText("unsent-count", count ? heading : t("Nothing waits to be sent"));
   at("unsent-count").classList.toggle("bad", count > 0);
-  const others = count - own.length;
-  showText("unsent-others", others ? t("Of these, other people on this device have given {others}.", { others }) : "");
+  const inForm = own.filter((item) => isInForm(form, item));
+  showText(
+    "unsent-draft",
+    inForm.length ? t("Waiting for your tap on Add or Submit: {count}", { count: inForm.length }) : "",
+  );
   showText("refusals", [...new Set(own.map((item) => item.refusal))].join(" ").trim());
   at("unsent").hidden = count === 0;
 
-  const listed = own.filter((item) => !(form.isCollecting && form.items.includes(item)));
+  const listed = own.filter((item) => !inForm.includes(item));
   // Replacing the buttons at each poll could swallow a tap.
   const states = listed.map((item) => [item.id, isStuck(form, item), describe(form, item)]);
   const key = JSON.stringify([form.campaign?.number, states]);
@@ -37,27 +42,37 @@ export function showUnsent(form) {
   at("leftovers").replaceChildren(...unsent.firstOfEachDraft(listed).map((first) => article(form, ofDraft(first))));
 }
 
-/** Return whether an item will stay where it is unless the visitor acts. */
-const isStuck = (form, item) => item.stage === Stage.DRAFT || !form.isOpen(item);
+/** Return whether an item is in the form's list or, if it is not added yet, in the fields of a tab. */
+const isInForm = (form, item) => form.isCollecting && item.draft === form.draftKey() && !unsent.isSubmitted(item);
+
+/** Return whether an item may stay where it is unless the visitor acts. */
+const isStuck = (form, item) => !unsent.isSubmitted(item) || !form.isOpen(item) || lacksRoom(item);
 
 /** @param {Form} form */
 function article(form, items) {
   const [{ campaign }] = items;
   const stuck = items.filter((item) => isStuck(form, item));
-  const fitting = stuck.filter((item) => form.isCollecting && fits(item, form.campaign));
+  const fitting = stuck.filter(
+    (item) => form.isCollecting && item.draft !== form.draftKey() && fits(item, form.campaign),
+  );
   const button = (text, action, style = "secondary") =>
     h("button", { type: "button", class: style, click: reporting("unsent-status", action) }, text);
   const save = button(t("Save as a file"), async () =>
     saveFile(`hydra-${campaign.number}.tar`, await toArchive(items)),
   );
-  const entries = items.map((item) => listEntry(previewItem(columnsAsked(item.campaign, "each"), item)));
+  const outlooks = [...new Set(items.map((item) => describe(form, item)))].flatMap((outlook) => {
+    const alike = items.filter((item) => describe(form, item) === outlook);
+    const entries = alike.map((item) => listEntry(previewItem(columnsAsked(item.campaign, "each"), item)));
+    const count = t("Items: {count}.", { count: alike.length });
+    return [h("p", { class: "outlook" }, `${count} ${outlook}`), h("ul", { class: "items" }, entries)];
+  });
   return h(
     "article",
     {},
-    h("h3", {}, h("bdi", {}, campaign.title)),
-    h("p", { class: "outlook" }, describe(form, items[0])),
-    h("ul", { class: "items" }, entries),
-    fitting.length > 0 && button(t("Move to “{title}”", { title: form.campaign.title }), () => move(form, fitting), ""),
+    h("h3", {}, h("bdi", {}, translateDefault(campaign.title))),
+    outlooks,
+    fitting.length > 0 &&
+      button(t("Move to “{title}”", { title: translateDefault(form.campaign.title) }), () => move(form, fitting), ""),
     h("div", { class: "row" }, save, stuck.length > 0 && button(t("Delete"), () => discard(stuck))),
   );
 }
@@ -65,8 +80,13 @@ function article(form, items) {
 /** @param {Form} form */
 function describe(form, item) {
   if (!form.chain) return "";
+  if (unsent.isSubmitted(item)) {
+    if (!form.isOpen(item)) return t("This campaign has closed. These are sent by themselves if it opens again.");
+    if (lacksRoom(item))
+      return t("This campaign has no room for these now. They are sent by themselves if it gets some.");
+    return t("These are sent by themselves while this page is open. You can go on.");
+  }
   if (!form.isOpen(item)) return t("This campaign has closed. You can keep these for the next one, or save them.");
-  if (item.stage !== Stage.DRAFT) return t("These are sent by themselves while this page is open. You can go on.");
   if (item.draft !== form.draftKey()) return t("Choose this campaign above to submit these.");
   return t("This campaign does not take these now. You can keep them for the next one, or save them.");
 }

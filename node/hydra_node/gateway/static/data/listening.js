@@ -1,20 +1,13 @@
-// Checking other people's recordings, and learning which of one's own were dropped. Only a host's page offers this.
+// Checking other people's recordings. Only a host's page offers this.
 
 import { at, h, reporting } from "../dom.js";
 import { postJson } from "../request.js";
 import { t } from "../words.js";
 import { stopPlaying } from "./audio.js";
-import { listEntry, parsePreviews, showCells } from "./items.js";
-import * as records from "./records.js";
+import { parsePreviews, showCells } from "./items.js";
+import { FAULTS } from "./reasons.js";
 
 /** @import { Form } from "./form.js" */
-
-const REASONS = {
-  wrong_words: t("The words differ from the text"),
-  cut_off: t("It is cut off"),
-  hard_to_hear: t("It is too quiet or noisy"),
-  other: t("Something else is wrong"),
-};
 
 /** The section for listeners. It stays with the visitor's campaign after that has closed. */
 export class Listening {
@@ -28,25 +21,18 @@ export class Listening {
   mount() {
     const next = reporting("listen-status", () => this._next());
     at("listen").addEventListener("click", next);
+    at("clip").addEventListener("hydra-heard", () => this._allowVote());
   }
 
   _ask(action, more = {}) {
     return postJson("/listening", { action, campaign: this._form.chosenNumber, ...more });
   }
 
-  /** Show whether the person may listen, and which of their recordings were dropped. */
+  /** Show whether the person may listen. */
   async refresh() {
     const hasNoAudio = this._form.campaign?.columns.every(({ kind }) => kind !== "audio");
     if (hasNoAudio || !this._form.chosenNumber) return;
-    const { may_listen: mayListen, dropped } = await this._ask("status");
-    const submitted = new Map((await records.all()).map((each) => [each.commitment, each.items]));
-    const entries = dropped.map(({ commitment, item, reason }) => {
-      const why = h("div", { class: "verdict bad" }, REASONS[reason]);
-      return listEntry(submitted.get(commitment)?.[item] ?? [], why); // another device may have recorded it
-    });
-    at("listening").hidden = !mayListen;
-    at("dropped").hidden = entries.length === 0;
-    at("dropped-clips").replaceChildren(...entries);
+    at("listening").hidden = !(await this._ask("status")).may_listen;
   }
 
   /** Show the next clip, after sending the `vote` on the current one, if there is one. */
@@ -66,11 +52,19 @@ export class Listening {
   }
 
   _choices(ticket) {
-    const verdicts = { keep: t("It is right"), ...REASONS, skip: t("I cannot tell") };
+    const verdicts = { keep: t("It is right"), ...FAULTS, skip: t("I cannot tell") };
     const buttons = Object.entries(verdicts).map(([verdict, text]) => {
       const click = reporting("listen-status", () => this._next({ ticket, verdict }));
-      return h("button", { type: "button", class: "secondary", click }, text);
+      return h("button", { type: "button", class: "secondary", disabled: verdict !== "skip", click }, text);
     });
-    return h("div", { class: "row" }, buttons);
+    const hint = h("p", { id: "play-first", class: "quiet" }, t("First play the recording to its end."));
+    return h("div", {}, hint, h("div", { class: "row" }, buttons));
+  }
+
+  /** Let the listener vote, once they have heard all recordings of the clip. */
+  _allowVote() {
+    if (at("clip").querySelector(".play:not(.heard)")) return;
+    for (const button of at("clip").querySelectorAll("button")) button.disabled = false;
+    at("play-first").style.visibility = "hidden"; // the buttons must not move under a finger
   }
 }

@@ -7,7 +7,6 @@ import { currentAccount, personWith } from "../person.js";
 import { getJson } from "../request.js";
 import { t } from "../words.js";
 import * as records from "./records.js";
-import { markReceived } from "./submissions.js";
 import { describeSubmission, upload } from "./submit.js";
 import * as unsent from "./unsent.js";
 import { Stage } from "./unsent.js";
@@ -16,26 +15,35 @@ import { Stage } from "./unsent.js";
 
 const REFUSALS = [400, 413]; // the same upload would be refused again, even in the smallest parts
 
+/** The drafts for whose queued items the campaign had no room. They stay queued, since the organizer can make some. */
+const full = new Set();
+
+/** Return whether an item's campaign had no room for it when the page last asked. */
+export const lacksRoom = (item) => full.has(item.draft);
+
 /**
  * Find the drafts that have queued items for an open campaign, and return the first such item of each.
  * @param {Form} form
+ * @param {boolean} evenIfFull Whether to include those for which there was no room.
  */
-export function waitingDrafts(form) {
-  const waiting = unsent.all.filter((item) => item.stage !== Stage.DRAFT && personWith(item.account));
-  return unsent.firstOfEachDraft(waiting).filter((item) => form.isOpen(item));
+export function waitingDrafts(form, evenIfFull = false) {
+  const waiting = unsent.all.filter((item) => unsent.isSubmitted(item) && personWith(item.account));
+  return unsent.firstOfEachDraft(waiting).filter((item) => form.isOpen(item) && (evenIfFull || !lacksRoom(item)));
 }
 
 /**
  * Send what is queued. What fails stays queued for the next call, and holds up no other draft.
  *
  * @param {Form} form Must have the latest campaigns.
+ * @param {boolean} evenIfFull Whether to ask again for room where there was none.
  */
-export async function sendQueued(form) {
+export async function sendQueued(form, evenIfFull) {
   showText("sending", ""); // the campaign of an earlier failure may have closed, and then nothing is tried again
-  for (const first of waitingDrafts(form)) {
+  for (const first of waitingDrafts(form, evenIfFull)) {
     try {
       showText("sending", t("Uploading …"));
-      while (waitingDrafts(form).some(({ draft }) => draft === first.draft)) await sendBatch(first);
+      do await sendBatch(first);
+      while (waitingDrafts(form).some(({ draft }) => draft === first.draft));
       showText("sending", "");
     } catch (error) {
       showText("sending", `${error.message} ${t("This page tries again by itself.")}`);
@@ -48,16 +56,20 @@ async function sendBatch({ draft, account, campaign }) {
   const person = personWith(account);
   const fetchRoom = async () => (await getJson(`/data/campaigns/${campaign.number}/admission`, person)).room;
   const room = Math.min(await fetchRoom(), campaign.max_items);
+  full.delete(draft);
   await unsent.load(); // another tab may have sent them meanwhile
   const [queued, interrupted] = [unsent.inDraft(draft, Stage.QUEUED), unsent.inDraft(draft, Stage.SENDING)];
   const items = interrupted.length > 0 ? interrupted : queued.slice(0, room);
-  if (items.length === 0) return unsent.save(queued, { stage: Stage.DRAFT });
+  if (items.length === 0) {
+    if (queued.length > 0) full.add(draft);
+    return unsent.load(); // which draws them again
+  }
   await unsent.save(items, { stage: Stage.SENDING });
   try {
     const receipt = await upload(items, { campaign: campaign.number }, person);
     const record = describeSubmission(items, { ...receipt, account });
     await records.add(record, items);
-    await markReceived(record);
+    await records.markReceived(record);
     if (account === currentAccount) showText("data-status", t("Thank you. Your submission is listed below."));
   } catch (error) {
     if (!(REFUSALS.includes(error.status) || error.isHeldBack)) throw error;

@@ -14,7 +14,7 @@ const PICK_A_FILE = t("Record with your phone's own app, and pick the file here.
 // Another browser has its own storage. A messenger's "Open in browser" would arrive there without the person's secret.
 const LEAVE_THE_MESSENGER = isHosted
   ? t(
-      "If this page has opened inside a messenger, you can also copy your personal link above, and paste it into Chrome or Safari.",
+      "If this page has opened inside a messenger, you can also copy your personal link below, and paste it into Chrome or Safari.",
     )
   : t(
       "If this page has opened inside a messenger, you can also copy its link there, and paste it into Chrome or Safari.",
@@ -22,9 +22,12 @@ const LEAVE_THE_MESSENGER = isHosted
 
 /**
  * Return the form field for a column of audio. It records with the microphone or, if it gets none, takes a file.
+ * @param {any} column
+ * @param {any} _saved
+ * @param {() => Promise<void>} onTaken Called after each new clip.
  * @returns {import("./fields.js").Field}
  */
-export function audioField({ shape: [maxSamples] }) {
+export function audioField({ shape: [maxSamples] }, _saved, onTaken) {
   let clip = null;
   /** @type {{stop: AbortController, isDiscarded: boolean} | null} The recording in progress. */
   let take = null;
@@ -36,6 +39,7 @@ export function audioField({ shape: [maxSamples] }) {
   const picker = filePicker(t("Pick a recording"), { accept: "audio/*,.m4a,.mp3,.wav" }, async ([file]) => {
     clip = await decodeClip(file, maxSamples);
     showClip();
+    await onTaken();
   });
 
   const advice = h("p", { class: "quiet", role: "status" });
@@ -66,6 +70,7 @@ export function audioField({ shape: [maxSamples] }) {
     playback.replaceChildren();
     warning.textContent = "";
     button.textContent = t("Preparing …");
+    const earlier = clip;
     try {
       const file = await record(maxSamples, take.stop.signal, showRecording);
       showObstacle("");
@@ -78,6 +83,7 @@ export function audioField({ shape: [maxSamples] }) {
       take = null;
       showClip();
     }
+    if (clip && clip !== earlier) await onTaken();
   }
 
   showClip();
@@ -89,6 +95,12 @@ export function audioField({ shape: [maxSamples] }) {
     read() {
       if (take) throw new Error(t("Stop the recording first."));
       return clip;
+    },
+    isInUse: () => Boolean(take || clip),
+    media: () => clip,
+    show(value) {
+      clip = value;
+      showClip();
     },
     clear() {
       // A recording that ended after a skip would otherwise become the answer to the next prompt.

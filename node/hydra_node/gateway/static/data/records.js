@@ -2,6 +2,8 @@
 
 import { currentAccount } from "../person.js";
 import { delMany, get, keys, set, update } from "../vendor/idb-keyval.js";
+import { forgetAnswered, rememberAnswered } from "./prompts.js";
+import * as unsent from "./unsent.js";
 
 /**
  * @typedef {object} Submission
@@ -37,6 +39,22 @@ export async function add(record, items = undefined) {
   if (items) await change(record, { ...record, status: undefined });
 }
 
+/** Record that the gateway has accepted a submission, and remove its items from the unsent ones. */
+export async function markReceived(record) {
+  const items = await keptItems(record);
+  await rememberAnswered(record.draft, items);
+  await unsent.remove(items);
+  await change(record, { isReceived: true });
+}
+
+/** Put the items of a submission that the gateway has lost back among the unsent ones, even if its campaign is over. */
+export async function giveBack(record, refusal) {
+  const items = await keptItems(record);
+  await unsent.save(items, { stage: unsent.Stage.DRAFT, refusal });
+  if (items.length > 0) await forgetAnswered(record.draft, items);
+  await forget(record);
+}
+
 /** Delete a person's submissions from this browser, and all else that has their account at the end of its key. */
 export async function forgetAccount(account) {
   for (const record of await all()) await forget(record);
@@ -57,6 +75,6 @@ export async function forget(record) {
 }
 
 /** Return the copy of a submission's items, which is kept so that they can be sent again if the gateway loses them. */
-export const keptItems = async (record) => (await get(keptKey(record))) ?? [];
+const keptItems = async (record) => (await get(keptKey(record))) ?? [];
 /** Delete the copy of a submission's items, once they can no longer be lost. */
 export const releaseItems = (record) => delMany([keptKey(record)]);

@@ -8,6 +8,8 @@ import { pollDelay } from "../traffic.js";
 import { get, set } from "../vendor/idb-keyval.js";
 import { t } from "../words.js";
 import { Form } from "./form.js";
+import { refreshGiven, showGiven } from "./given.js";
+import * as holdings from "./holdings.js";
 import { Listening } from "./listening.js";
 import { sendQueued, waitingDrafts } from "./outbox.js";
 import { showSubmissions } from "./submissions.js";
@@ -16,12 +18,15 @@ import * as unsent from "./unsent.js";
 
 const LAST_OFFER = "campaigns";
 const POLLS_PER_REVIEW = 6;
+const PROMPT_POLL_MS = 2000; // while a visitor waits for the first prompt
 const LOCKED_OUT = [401, 403]; // the person's link is replaced, or the person is removed
 
 /** Ends the pause after the current poll. */
 let wake = () => {};
 /** When the page has last asked for what rarely changes. */
 let reviewedAt = 0;
+/** The campaigns that were open then, with their targets. */
+let reviewed = "";
 
 /** Connect the data section's controls, restore any unsent items, and then poll the gateway while the page is open. */
 export async function mount() {
@@ -35,7 +40,14 @@ export async function mount() {
   on("forget-link", "click", "data-status", () => form.dropLink());
   on("submit", "click", "data-status", () => (isHosted ? enqueue(form).then(() => wake()) : submit(form)));
   addEventListener("hashchange", () => form.followLink()); // a link that opens in this tab does not reload it
-  addEventListener("hydra-unsent", () => form.showItems());
+  addEventListener("hydra-unsent", () => {
+    form.showItems();
+    form.editor?.update().catch(showFailure);
+  });
+  addEventListener("hydra-given", () => {
+    form.editor?.expirePrompts();
+    wake();
+  });
   addEventListener("online", () => wake());
   addEventListener("hydra-confirmed", () => {
     reviewedAt = 0;
@@ -53,16 +65,21 @@ export async function mount() {
     const woken = new Promise((resolve) => {
       wake = () => resolve(undefined);
     });
-    if (!document.hidden || waitingDrafts(form).length > 0) await poll(form, listening);
-    await Promise.race([woken, new Promise((resolve) => setTimeout(resolve, pollDelay()))]);
+    const isDue = !document.hidden || waitingDrafts(form, true).length > 0;
+    const isAnswered = isDue && (await poll(form, listening));
+    const delay = isAnswered && form.isCollecting && form.editor.isWaiting ? PROMPT_POLL_MS : pollDelay();
+    await Promise.race([woken, new Promise((resolve) => setTimeout(resolve, delay))]);
   }
 }
 
 /** Show what the last visit has left, which is all that there is without a connection. */
 async function restore(form) {
   await unsent.load();
-  const offer = isHosted && (await get(LAST_OFFER));
+  if (!isHosted) return;
+  const offer = await get(LAST_OFFER);
   if (offer) await form.offer(offer);
+  await holdings.load();
+  showGiven();
 }
 
 /**
@@ -70,23 +87,30 @@ async function restore(form) {
  * share one slow host, so its page asks for what rarely changes only in an occasional poll, called a review.
  * @param {Form} form
  * @param {Listening} listening
+ * @returns {Promise<boolean>} Whether the gateway has answered.
  */
 async function poll(form, listening) {
-  const isReview = !isHosted || Date.now() > reviewedAt + POLLS_PER_REVIEW * pollDelay();
+  let isReview = !isHosted || Date.now() > reviewedAt + POLLS_PER_REVIEW * pollDelay();
+  let [hasWork, isAnswered] = [false, false];
   try {
     const offer = await getJson("/data/campaigns");
+    const open = offer.campaigns.map((each) => [each.number, each.items_wanted]).join(" ");
+    if (open !== reviewed) isReview = true;
     await form.offer(offer);
-    const hasWork = waitingDrafts(form).length > 0;
-    await sendQueued(form);
+    hasWork = waitingDrafts(form, isReview).length > 0;
+    await sendQueued(form, isReview);
     if (isHosted) await set(LAST_OFFER, offer);
     await form.refresh(isReview || hasWork);
     if (isHosted && isReview) await refreshProfile().then(() => listening.refresh());
-    if (isReview) reviewedAt = Date.now();
+    if (isReview) [reviewedAt, reviewed] = [Date.now(), open];
+    isAnswered = true;
   } catch (error) {
     if (isHosted && LOCKED_OUT.includes(error.status)) await refreshProfile().then(unsent.load).catch(showFailure);
     else showFailure(error);
   }
-  await showSubmissions(form, isReview).catch(showFailure);
+  if (!isHosted) await showSubmissions(form).catch(showFailure);
+  else if (isReview || hasWork || holdings.isBehind()) await refreshGiven().catch(showFailure);
+  return isAnswered;
 }
 
 function showFailure(error) {

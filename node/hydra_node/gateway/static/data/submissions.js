@@ -1,16 +1,14 @@
-// The list of the visitor's submissions, with their progress, the validators' verdicts, the pay, and a way to withdraw.
+// On a public gateway, the list of the visitor's submissions, with their progress, the validators' verdicts, the pay,
+// and a way to withdraw.
 
 import { askVisitor, at, h, reporting } from "../dom.js";
 import { formatTime, formatTokens, formatWait } from "../format.js";
-import { currentAccount } from "../person.js";
 import { getJson, post } from "../request.js";
-import { isHosted } from "../site.js";
 import { pageAccount, signRevocation } from "../wallet.js";
-import { t, translateMessage } from "../words.js";
+import { t, translateDefault, translateMessage } from "../words.js";
 import { listEntry } from "./items.js";
-import { rememberAnswered } from "./prompts.js";
+import { describeReason } from "./reasons.js";
 import * as records from "./records.js";
-import * as unsent from "./unsent.js";
 
 /** @import { Form } from "./form.js" */
 
@@ -30,55 +28,21 @@ const STEPS = ["queued", "committed", "revealed", "scored"]; // and then it is p
 const LOST = ["failed", "missed", "unknown"]; // stages from which the items can be submitted again
 const UNDELIVERED = ["queued", "failed", "missed"]; // stages with nothing to withdraw
 const ENDED = ["scored", "unscored", "revoked"];
-const REASONS = {
-  "out-of-distribution": t("unlike what the campaign wants"),
-  "label-mismatch": t("the label seems wrong"),
-  "exact-duplicate": t("a copy of another item"),
-  "near-duplicate": t("too similar to another item"),
-  incoherent: t("too blurred, noisy or jumbled"),
-  malformed: t("not in the campaign's format"),
-  "reply-mismatch": t("the answer does not fit the question"),
-  "unknown-prompt": t("the campaign did not ask for this"),
-  "already-answered": t("you have already answered this"),
-  "over-budget": t("beyond the campaign's budget"),
-  "poor-submission": t("too many other items were rejected"),
-  "too-few-items": t("too few items were accepted"),
-};
 
 /** The accounts whose submissions the page has asked the gateway to list. */
 const recovered = new Set();
 
-/** The commitments that the gateway has listed as being on the chain. */
-const committed = new Set();
-
-/** Record that the gateway has accepted a submission, and remove its items from the unsent ones. */
-export async function markReceived(record) {
-  const items = await records.keptItems(record);
-  await rememberAnswered(record.draft, items);
-  await unsent.remove(items);
-  await records.change(record, { isReceived: true });
-}
-
 const isLost = (record) => !record.isWithdrawn && LOST.includes(record.status.stage);
-
-/** Put the items of a submission that the gateway has lost back among the unsent ones, even if its campaign is over. */
-async function restore(record) {
-  await unsent.save(await records.keptItems(record), { stage: unsent.Stage.DRAFT, refusal: summary(record) });
-  await records.forget(record);
-}
 
 /** The IDs of the submissions that were last seen waiting for their campaign's result. */
 const handedOver = new Set();
 
-/** The status that those share, by campaign. */
-const waiting = new Map();
-
 /**
- * Update the status of submissions. A speaker makes hundreds, and those that the validators hold all wait for the same
- * result. So only one of them is asked about for each campaign and review, until its stage changes.
+ * Update the status of submissions. A visitor may make hundreds, and those that the validators hold all wait for the
+ * same result. So only one of them is asked about for each campaign, until its stage changes.
  */
-async function refreshAll(all, isReview) {
-  if (isReview) waiting.clear();
+async function refreshAll(all) {
+  const waiting = new Map(); // the status that those share, by campaign
   let silence; // one request that gets no answer is enough
   for (const each of all.filter(({ status }) => !status)) {
     each.status = silence ?? (handedOver.has(each.id) ? waiting.get(each.campaign) : undefined);
@@ -95,41 +59,30 @@ async function refresh(record) {
   try {
     record.status = await getJson(`/data/submissions/${record.id}`);
   } catch (error) {
-    const isDeleted = isHosted && error.status === 404 && committed.has(record.commitment);
-    const isRemoved = error.status === 403; // a removed person learns nothing more, but can withdraw
     record.status = { stage: error.status === 404 ? "unknown" : "offline" };
-    if (isDeleted || isRemoved) record.status.stage = "archived";
-    if (isDeleted) await records.change(record, { status: record.status });
     return;
   }
   const { stage, paid, error, revoked } = record.status;
   if (!record.isReceived) {
     // The answer to its signature was lost, so the page has reported a failure.
-    await markReceived(record);
+    await records.markReceived(record);
     at("data-status").textContent = t("Thank you. Your submission is listed below.");
   }
   if (revoked) await records.change(record, { isWithdrawn: true });
   if (ENDED.includes(stage)) await records.releaseItems(record);
   // The gateway deletes its record after a month.
-  const isFinal = (paid && !error) || (isHosted && ["unscored", "revoked"].includes(stage));
-  if (isFinal) await records.change(record, { status: record.status });
+  if (paid && !error) await records.change(record, { status: record.status });
 }
 
 /**
- * Fetch the status of the visitor's submissions, and draw their list. Unless `isReview`, a host is asked only about
- * those that may have changed.
+ * Fetch the status of the visitor's submissions, and draw their list.
  * @param {Form} form
  */
-export async function showSubmissions(form, isReview = true) {
+export async function showSubmissions(form) {
   if (at("data-form").inert) return; // a submission that is being sent would look lost
-  if (isHosted || form.chain) await recoverSubmissions(isHosted && isReview);
-  let all = await records.all();
-  await refreshAll(all, isReview);
-  if (isHosted) {
-    // Nobody may have to notice a failure in a long list.
-    for (const each of all.filter(isLost)) await restore(each);
-    all = all.filter((each) => !isLost(each));
-  }
+  if (form.chain) await recoverSubmissions();
+  const all = await records.all();
+  await refreshAll(all);
   const key = JSON.stringify(all.map((each) => [each.commitment, summary(each)]));
   if (key === at("submitted").dataset.key) return;
   at("submitted").dataset.key = key;
@@ -141,7 +94,7 @@ export async function showSubmissions(form, isReview = true) {
 function article(form, record) {
   const { status, commitment, count, time } = record;
   const retry = reporting("data-status", async () => {
-    await restore(record);
+    await records.giveBack(record, summary(record));
     await showSubmissions(form);
     at("unsent").scrollIntoView({ block: "end" });
     return t("Your items are back among those that are not sent yet.");
@@ -152,10 +105,11 @@ function article(form, record) {
   });
   const canWithdraw = !record.isWithdrawn && !UNDELIVERED.includes(status.stage);
   const entries = record.items.map((cells, index) => listEntry(cells, verdict(status, index)));
+  const title = record.title ? translateDefault(record.title) : t("Campaign {number}", { number: record.campaign });
   return h(
     "article",
     {},
-    h("h3", {}, h("bdi", {}, record.title ?? t("Campaign {number}", { number: record.campaign }))),
+    h("h3", {}, h("bdi", {}, title)),
     h("p", { class: "quiet" }, t("{time}. Items: {count}", { time: formatTime(time - Date.now() / 1000), count })),
     h("p", {}, summary(record)),
     isLost(record) && h("button", { type: "button", click: retry }, t("Try again with these items")),
@@ -177,13 +131,11 @@ function summary({ account, items, status, isWithdrawn }) {
   if (stage === "failed" && error) {
     return t("The gateway could not submit this: {reason}", { reason: translateMessage(error) });
   }
-  if (isHosted && ["committed", "revealed", "unscored"].includes(stage)) return t("The organizer has it.");
-  if (isHosted || !(STEPS.includes(stage) && seconds)) return STAGES[stage];
+  if (!(STEPS.includes(stage) && seconds)) return STAGES[stage];
   return `${STAGES[stage]} ${t("Results and pay in about {time}.", { time: formatWait(seconds) })}`;
 }
 
 function pay({ amount_wei: wei, currency, paid, error }, address) {
-  if (isHosted) return "";
   if (error) return t("The pay could not be sent: {reason}", { reason: translateMessage(error) });
   if (!BigInt(wei)) return t("Nothing is paid.");
   const transfer = { amount: formatTokens(wei, currency), address };
@@ -193,20 +145,19 @@ function pay({ amount_wei: wei, currency, paid, error }, address) {
 function verdict({ scores, reasons, fault }, index) {
   if (!scores) return null;
   if (scores[index]) return h("div", { class: "verdict good" }, t("Accepted"));
-  const reason = fault ? t("the validators could not read it") : (REASONS[reasons[index]] ?? t("no reason given"));
+  const reason = fault ? t("the validators could not read it") : describeReason(reasons[index]);
   return h("div", { class: "verdict bad" }, t("Rejected: {reason}", { reason }));
 }
 
-/** List what the visitor's account has submitted elsewhere, as on another phone. It asks once, unless `isDue`. */
-async function recoverSubmissions(isDue) {
-  const account = currentAccount || pageAccount().address;
-  if (recovered.has(account) && !isDue) return;
+/** List what the visitor's account has submitted elsewhere, as on another phone. It asks once. */
+async function recoverSubmissions() {
+  const account = pageAccount().address;
+  if (recovered.has(account)) return;
   const listed = await getJson(`/data/accounts/${account}`);
   for (const { campaign, commitment, withdrawn, item_count: count, time } of listed) {
     const record = { campaign, commitment, account, count, time, items: [], status: { stage: "archived" } };
-    if (!committed.has(commitment)) await records.add(record);
+    await records.add(record);
     if (withdrawn) await records.change(record, { isWithdrawn: true });
-    committed.add(commitment);
   }
   recovered.add(account);
 }
@@ -214,15 +165,13 @@ async function recoverSubmissions(isDue) {
 /** Withdraw a submission, if the visitor confirms that. This works even after the gateway has deleted its record. */
 async function withdraw(chain, record) {
   const { campaign, account, commitment } = record;
-  const proof = isHosted ? {} : { account, signature: await signRevocation(chain, record) };
+  const signature = await signRevocation(chain, record);
   const effects = [
-    t("It is left out of all later training. Models and copies that already exist cannot be recalled."),
-    isHosted
-      ? t("You cannot undo this.")
-      : t("If the campaign is still open, you are not paid for it. You cannot undo this."),
+    t("It is left out of all later training. Older backups, downloads and trained models cannot be recalled."),
+    t("If the campaign is still open, you are not paid for it. You cannot undo this."),
   ].map((text) => h("p", {}, text));
   if (!(await askVisitor(t("Withdraw this submission?"), effects, { yes: t("Yes, withdraw it") }))) return;
-  await post("/data/withdrawals", { campaign, commitment, ...proof });
+  await post("/data/withdrawals", { campaign, commitment, account, signature });
   await records.change(record, { isWithdrawn: true });
   await records.releaseItems(record);
 }

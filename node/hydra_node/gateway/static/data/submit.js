@@ -8,7 +8,7 @@ import { t, translateMessage } from "../words.js";
 import { linkKey, requireAsShown } from "./admission.js";
 import { columnsAsked, encode, previewItem } from "./items.js";
 import * as records from "./records.js";
-import { markReceived, showSubmissions } from "./submissions.js";
+import { showSubmissions } from "./submissions.js";
 import * as unsent from "./unsent.js";
 
 /** @import { Form } from "./form.js" */
@@ -23,6 +23,8 @@ function requireConsent() {
  */
 export async function enqueue(form) {
   requireConsent();
+  // Whoever records and then taps Submit means that recording too. If it cannot be added, it stays in its field.
+  if (form.editor.isHolding) await form.editor.add().catch((error) => showText("add-status", error.message));
   await unsent.save(form.items, { stage: unsent.Stage.QUEUED, refusal: "" });
 }
 
@@ -66,7 +68,7 @@ async function send(form) {
     if (error.status < 500) await records.forget(record);
     throw error;
   });
-  await markReceived(record);
+  await records.markReceived(record);
 }
 
 /** Return the record of a submission. It has previews of the items, but clips are too large to stay. */

@@ -15,6 +15,7 @@ export const Stage = Object.freeze({
   SENDING: "sending", // it is in an upload that the host may have taken
 });
 
+const CHANGED = "hydra-unsent-changed"; // other tabs get an event for localStorage, but none for IndexedDB
 const store = createStore("hydra-unsent", "items");
 
 /** @type {Item[]} The oldest first. The window receives a "hydra-unsent" event whenever they have been read. */
@@ -23,8 +24,13 @@ export let all = [];
 /** Return the items of the person with this account. On a public gateway, all items have the account "". */
 export const ownedBy = (account = currentAccount) => all.filter((item) => item.account === account);
 
-/** Return the unsent items of one draft that are in this `Stage`. */
-export const inDraft = (draft, stage) => all.filter((item) => item.draft === draft && item.stage === stage);
+/** Return the unsent items of one draft that are in this `Stage`, apart from those that are not added yet. */
+export function inDraft(draft, stage) {
+  return all.filter((item) => item.draft === draft && item.stage === stage && !item.heldBy);
+}
+
+/** Return whether the visitor has tapped Submit for an item, so that the page may send it. */
+export const isSubmitted = (item) => item.stage !== Stage.DRAFT;
 
 /** Return the first of each draft's items. */
 export function firstOfEachDraft(items) {
@@ -43,12 +49,23 @@ export async function save(items, changes = {}) {
   await setMany(entries, store).catch((cause) => {
     throw new Error(t("This device could not store that. Free some space on it, and try again."), { cause });
   });
-  await load();
+  await announceChange();
 }
 
 /** Delete these unsent items from the device. */
 export async function remove(items) {
   const ids = items.map((item) => item.id);
   await delMany(ids, store);
-  await load();
+  await announceChange();
 }
+
+async function announceChange() {
+  await load();
+  try {
+    localStorage.setItem(CHANGED, String(Math.random()));
+  } catch (error) {
+    console.warn("Other tabs learn of the change only when they are shown:", error); // the device is full
+  }
+}
+
+addEventListener("storage", ({ key }) => key === CHANGED && load());

@@ -25,6 +25,7 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Busy, Listener, Notice, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.access import describe_readers, has_private_reference
+from hydra_node.protocol.campaigns import wording
 from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.coverage import count_reference
 from hydra_node.protocol.campaigns.policy import (
@@ -134,7 +135,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     if request.prompts:
         prompts = open_prompts(session, prompt_source, request.columns, view, examples, details=request.details)
         view = prompts.view
-    default_title = "Sentences to read aloud" if request.hours else "training data"
+    default_title = wording.READING_TITLE if request.hours else wording.OTHER_TITLE
     default_license = GROUP_ONLY if session.host_key else PUBLIC_LICENSE
     policy = CampaignPolicy.from_fields(
         title=request.title or default_title,

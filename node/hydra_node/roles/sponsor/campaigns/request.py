@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
+from hydra_node.protocol.campaigns import wording
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 from hydra_node.protocol.campaigns.scores import MAX_SUBMISSIONS, MIN_SUBMISSIONS
 from hydra_node.roles.participant.account import Amount
@@ -62,7 +63,7 @@ class CampaignRequest(Options):
     license_name: Annotated[str, Flag("--license", common=True)] = ""
     """The one license of the reference and of all submissions. Default on a hosted network: none, so the data is only
     for the group, and not to be published. Elsewhere, where anybody can read it: CC0-1.0."""
-    consent: str = "I have the right to share this data, and everyone who appears in it has consented."
+    consent: str = wording.CONSENT
     """Statement that contributors must accept."""
     items: Annotated[int | None, Meta(ge=MIN_ITEMS), COMMON] = None
     """How many items you want. An ordinary one earns the reward, less the validators' fee, divided by this number.
