@@ -19,6 +19,7 @@ from tests.integration.formats.releases import OldRelease
 from tests.support.hosting import Hosted
 from tests.support.recordings import speak
 
+PATIENCE_SECONDS = 180
 WORDS = ["maji", "soko", "mvua", "leo", "kesho", "mtoto", "shamba", "njia", "moto", "samaki"]
 SENTENCES = [f"{first} {second} sasa" for first in WORDS for second in WORDS]
 TABLES = {"examples": 120, "kept": 20, "dropped": 14, "withdrawn": 14}

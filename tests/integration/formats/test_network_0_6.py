@@ -60,7 +60,7 @@ def give(written, name, *numbers):
             upload = encode_upload(offered, [{"audio": speak(each)} for each in numbers], numbers)
             await person.poll_until(1, (await person.submit(offered, upload))["id"], "revealed")
 
-    asyncio.run(give())
+    asyncio.run(asyncio.wait_for(give(), homes.PATIENCE_SECONDS))
 
 
 def test_the_collections_have_everything_and_the_old_files_are_untouched(written, folder):
@@ -77,6 +77,8 @@ def test_the_collections_have_everything_and_the_old_files_are_untouched(written
     check_data(Client(Config(home=home)), written)
     speech, table = folder.collections.get(1), folder.collections.get(2)
     assert (speech.state.is_closed, table.state.is_closed) == (False, True)
+    assert sorted(each["text"] for each in speech.state.prompts) == sorted(homes.SENTENCES)
+    assert (speech.state.items_wanted, table.state.items_wanted) == (100, 100)
     ada, bola, chidi, dayo = speech.uploads()
     assert [each.submitted.submission for each in (ada, bola, chidi)] == [2**32 + 1, 2**32 + 2, 2**32 + 3]
     assert chidi.withdrawn and not chidi.rows and dayo.submitted is None
@@ -131,7 +133,7 @@ def test_the_home_starts_and_peoples_links_work(written):
     with homes.started(written / "home") as host:
         give(written, "Ada", 10, 11)
         withdrawn = speak(4).tobytes()[30_000:30_064]
-        assert supervisor.poll(lambda: not homes.holders(host.home, withdrawn), 60)
+        assert supervisor.poll(lambda: not homes.holders(host.home, withdrawn), homes.PATIENCE_SECONDS)
         assert {each.name for each in host.network.people()} == set(homes.CLIPS)
     check_data(host.owner, written, further=(10, 11))
 

@@ -50,7 +50,7 @@ class OldCampaign(msgspec.Struct, frozen=True, kw_only=True):
         policy: The CID of the campaign's policy.
         scores: The CID of its final scores, or "" if it has none.
         price_wei: What it pays for an item.
-        budget_wei: What it can pay for all.
+        items_wanted: For how many items it can pay.
         seconds: For how long it takes uploads.
         all_policies: The CIDs of the policies of all campaigns on the chain.
         wanted_payloads: The CIDs that a withdrawn upload names, but an upload to any campaign that stands does too.
@@ -62,8 +62,9 @@ class OldCampaign(msgspec.Struct, frozen=True, kw_only=True):
     policy: str
     scores: str
     price_wei: int
-    budget_wei: int
+    items_wanted: int
     seconds: int
+    is_invited_only: bool
     is_closed: bool
     uploads: tuple[OldUpload, ...]
     all_policies: tuple[str, ...]
@@ -105,8 +106,9 @@ def find_campaigns(folder: HostFolder, past: OldHistory) -> Iterator[OldCampaign
                 policy=openings[number].terms.spec_cid,
                 scores=results.get(number, ""),
                 price_wei=offered.price,
-                budget_wei=job.reward - job.validator_fee,
+                items_wanted=(job.reward - job.validator_fee) // offered.price,
                 seconds=job.duration,
+                is_invited_only=offered.invited_only,
                 is_closed=is_closed,
                 uploads=tuple(uploads[number]),
                 all_policies=tuple(openings[each].terms.spec_cid for each in terms),

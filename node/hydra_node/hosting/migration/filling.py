@@ -5,6 +5,7 @@ replaces a later decision.
 """
 
 import contextlib
+import logging
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -13,11 +14,21 @@ from itertools import compress
 
 import msgspec
 
-from hydra_node.collection.entries import Arrived, Assessed, Decided, Entry, Submitted, Terms, UploadWithdrawn, Voted
+from hydra_node.collection.entries import (
+    Arrived,
+    Assessed,
+    Decided,
+    Entry,
+    Round,
+    Submitted,
+    Terms,
+    UploadWithdrawn,
+    Voted,
+)
 from hydra_node.collection.folder import Collection
 from hydra_node.collection.state import CollectionState
 from hydra_node.datasets import items, sealed
-from hydra_node.datasets.columns import Column
+from hydra_node.datasets.columns import LIST_KINDS, Column
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.errors import HydraError
@@ -28,12 +39,14 @@ from hydra_node.hosting.migration.old_files import OldBlocks, node_folders
 from hydra_node.hosting.migration.reviews import OldReview, read_review
 from hydra_node.ipfs.ipld import large_nodes, unixfs
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, PostedPrompts
+from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError, PostedPrompts
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.roles.participant.withdrawals import withdrawn_from
 from hydra_node.system.terminal import pluralize
 
 _PROGRESS_EVERY = 20
+
+_log = logging.getLogger(__name__)
 
 
 class _Policy(msgspec.Struct, frozen=True, kw_only=True):
@@ -58,12 +71,16 @@ def fill_collection(folder: HostFolder, campaign: OldCampaign, report: Listener)
     blocks = OldBlocks(node_folders(folder))
     policy = _read_policy(blocks, campaign.policy)
     collection = folder.collections.create(_terms(campaign, policy))
-    if campaign.is_closed and not collection.uploads():
+    # No later campaign can collect lists. A collection with uploads or a round may have been reopened since.
+    has_lists = any(column.kind in LIST_KINDS for column in policy.columns)
+    if (campaign.is_closed or has_lists) and not (collection.uploads() or collection.state.rounds):
         collection.close()
     review = read_review(folder, campaign)
     filling = _Filling(folder, collection, campaign, policy, blocks, review)
     problems = list(review.problems)
-    for part, add in {"examples": filling.add_examples, "final scores": filling.add_scores}.items():
+    filling.add_round()
+    parts = {"prompts": filling.add_prompts, "examples": filling.add_examples, "final scores": filling.add_scores}
+    for part, add in parts.items():
         try:
             add()
         except HydraError as error:
@@ -112,6 +129,31 @@ class _Filling:
     policy: _Policy
     blocks: OldBlocks
     review: OldReview
+
+    def add_round(self) -> None:
+        """Record the campaign's policy and target, from which the collection's next campaign is made."""
+        campaign = self.campaign
+        fields = msgspec.json.decode(self._cat(campaign.policy)) | {"price_wei": campaign.price_wei}
+        fields.pop("sealed", None)  # a hosted network no longer shows submissions to other members
+        try:
+            policy = CampaignPolicy.from_fields(**fields)
+        except InvalidPolicyError as error:
+            _log.info("a further campaign after %d can take over only its terms: %s", campaign.number, error)
+            return
+        first = Round(
+            campaign=campaign.number,
+            network=campaign.network,
+            sponsor=campaign.sponsor,
+            policy=policy.to_json().decode(),
+            items_wanted=campaign.items_wanted,
+            seconds=campaign.seconds,
+            is_invited_only=campaign.is_invited_only,
+        )
+        self.collection.record(lambda state: [] if state.rounds or state.planned else [first])
+
+    def add_prompts(self) -> None:
+        if self.policy.prompts and not self.collection.state.prompts:
+            self.collection.change_prompts(items.unpack(self._cat(self.policy.prompts.cid)))
 
     def add_examples(self) -> None:
         reference, lineage = self.policy.reference, self.policy.reference_lineage
