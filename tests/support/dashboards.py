@@ -8,6 +8,7 @@ from hydra_node import Client, Config
 from hydra_node.dashboard.reviews import ReviewApi
 from hydra_node.dashboard.server import Dashboard
 from hydra_node.dashboard.tasks import TaskRunner
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.system.filesystem import private_directory
 from tests.unit.dashboard.test_pages import snapshot
 
@@ -20,4 +21,6 @@ def chainless_dashboard(home: Path, reviews: ReviewApi | None = None, rpc: str =
     config = Config(home=home, rpc=rpc)
     watcher = MagicMock(snapshot=lambda overview: contextlib.nullcontext(snapshot()))
     runner = TaskRunner(private_directory(home / "tasks"), config.environment())
-    return Dashboard(Client(config), watcher, runner, reviews or MagicMock(), KEY)
+    return Dashboard(
+        Client(config), watcher, runner, reviews or ReviewApi(ReviewLedger(home / "reviews.sqlite"), list, dict), KEY
+    )

@@ -10,7 +10,6 @@ from playwright.sync_api import Browser, Dialog
 
 from harness.organizer_page import OrganizerPage
 from hydra_node.devnet.chains import free_port
-from hydra_node.hosting.folder import HostFolder, HostOptions
 from tests.support.browser import AXE, SCREENSHOTS, accessibility_issues
 from tests.support.commands import run_in
 
@@ -28,9 +27,9 @@ class Organizer(OrganizerPage):
     alerts: list[str]
     printed: str = ""
 
-    def start(self) -> None:
+    def start(self, *options: str) -> None:
         """Run `host start` without a password or a terminal, and open the link that it prints."""
-        started = run_in(self.home, "host", "start", "--not-at-boot", password=None, timeout=600)
+        started = run_in(self.home, "host", "start", "--not-at-boot", *options, password=None, timeout=600)
         assert started.returncode == 0, started.stderr
         self.printed = started.stdout
         [link] = re.findall(r"http://127.0.0.1:\d+/#key=\S+", started.stdout)
@@ -52,9 +51,11 @@ class Organizer(OrganizerPage):
 
 
 @contextlib.contextmanager
-def organizer_in(browser: Browser, home: Path) -> Iterator[Organizer]:
-    """Start a network in an empty `home`, on free ports of the loopback address, and stop it afterward."""
-    HostFolder(home / "host").save_options(HostOptions(address="127.0.0.1", port=free_port(), page_port=free_port()))
+def organizer_in(browser: Browser, home: Path, *options: str) -> Iterator[Organizer]:
+    """Start a network in an empty `home`, on free ports of the loopback address, and stop it afterward.
+
+    The `options` are further arguments of `host start`.
+    """
     page = browser.new_context(permissions=["microphone"]).new_page()
     page.set_default_timeout(120_000)
     organizer = Organizer(page, home, [])
@@ -67,7 +68,8 @@ def organizer_in(browser: Browser, home: Path) -> Iterator[Organizer]:
 
     page.on("dialog", answer)
     try:
-        organizer.start()
+        ports = (f"--port={free_port()}", f"--page-port={free_port()}")
+        organizer.start("--address=127.0.0.1", *ports, *options)
         yield organizer
     except BaseException:
         page.screenshot(path=SCREENSHOTS / f"organizer-failure-{home.name}.png", full_page=True)

@@ -10,6 +10,7 @@ import io
 import os
 import runpy
 import sys
+import time
 import zipfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -19,12 +20,15 @@ import msgspec
 from filelock import FileLock
 
 from hydra_node.client.client import Client
-from hydra_node.dashboard.copies import selection_digest
+from hydra_node.dashboard.collections import own_collections
+from hydra_node.dashboard.copies import selection_digest, withdrawal_mark
+from hydra_node.dashboard.view import ChainView
 from hydra_node.datasets.columns import LabelKind
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import PersonalDataChoice, ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy
+from hydra_node.hosting.network import HostedNetwork
 from hydra_node.models.exported.script import script_placeholders
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import AUTO_MODEL
@@ -52,7 +56,7 @@ class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknow
         opens_job: Whether the action opens a job or a campaign, which canceling the action must cancel too.
         can_cancel: Whether the page offers to cancel the action while it runs.
         keeps_files: Whether the action, if it comes without files, uses those of the last one with its `task_name`.
-        withdrawals: The `withdrawal_mark` of each of the `copied_campaigns` when the action was asked for.
+        withdrawals: The `withdrawal_marks` when the action was asked for. Its result is deleted once they differ.
         request_id: A random ID of the user's request. If the action runs again after an interruption, it finds the job
             that it has already opened by this ID, and does not open another. `StartJob` has the same ID as the
             `PlanJob` before it, and so uses the data that was prepared for that plan.
@@ -77,6 +81,10 @@ class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknow
         The dashboard deletes such a result when one of those items is dropped or withdrawn.
         """
         return ()
+
+    def withdrawal_marks(self, view: ChainView) -> dict[int, str]:
+        """Return texts, by campaign, that change whenever somebody withdraws an item that the result may hold."""
+        return {number: withdrawal_mark(view, number) for number in self.copied_campaigns}
 
     def known_names(self, folder: Path) -> dict[str, str]:
         """Return what the page says in place of the paths and IDs that messages have, given the task's `folder`."""
@@ -329,6 +337,52 @@ def _export_datasets(client: Client, folder: Path, campaigns: Sequence[int], nam
     return {"items": rows - examples, "examples": examples, "selections": list(selections.items())}
 
 
+class AddSentences(_OnOneJob, tag="sentences"):
+    """The dashboard's action that adds the `typed` lines, and those of the upload `prompts`, to a collection."""
+
+    needs_host = True
+    typed: str = ""
+
+    def run(self, client: Client, folder: Path) -> dict[str, Any]:
+        collection = client.collection(self.number)
+        client.session.report(Busy("reading the sentences"))
+        added = collection.add_sentences(Path(file)) if (file := _uploaded(folder, "prompts")) else 0
+        if self.typed.strip():
+            added += collection.add_sentences(self.typed.splitlines())
+        return {"added": added}
+
+
+class ReopenCollection(_OnOneJob, tag="reopen"):
+    """The dashboard's action that lets a collection take uploads for more `days`, up to `items` or `hours` in all."""
+
+    needs_host = True
+    can_cancel = False  # the collection is open from the moment at which its next campaign is planned
+    items: int | None = None
+    hours: float | None = None
+    days: int = 7
+
+    def run(self, client: Client, _folder: Path) -> dict[str, Any]:
+        client.collection(self.number).reopen(items=self.items, hours=self.hours, days=self.days)
+        return {}
+
+
+class MakeBackup(PageAction, tag="backup"):
+    """The dashboard's action that backs up the network which this computer hosts, for its owner to download."""
+
+    def withdrawal_marks(self, view: ChainView) -> dict[int, str]:
+        # One mark for all, since the backup can also hold a collection that began after it was asked for.
+        uploads = (upload for collection in own_collections(view) for upload in collection.uploads())
+        return {0: str(sum(each.withdrawn is not None for each in uploads))}
+
+    def run(self, client: Client, folder: Path) -> dict[str, Any]:
+        network = HostedNetwork(client)
+        if not network.is_own:  # a home that hosts one network can also show the dashboard of another
+            raise HydraError("only the page of this network's host can back it up")
+        filesystem.remove(folder / OUTPUT)  # if this run fails, nothing would notice later withdrawals from that
+        network.backup(folder / DRAFT / time.strftime("hydra-backup-%Y-%m-%d-%H%M.zip"))
+        return {}
+
+
 class CompareJobs(_OnOneJob, tag="compare"):
     """The dashboard's action that scores this job's model and an `earlier` job's on the rows that this job held out."""
 
@@ -396,6 +450,9 @@ AnyAction = (
     | ExportModel
     | ExportDataset
     | ExportDatasets
+    | AddSentences
+    | ReopenCollection
+    | MakeBackup
     | CompareJobs
     | Predict
 )

@@ -19,6 +19,7 @@ class CommandKind(StrEnum):
     RESUME = auto()
     TRAIN_ANYWAY = auto()
     CANCEL = auto()
+    ERASE_WITHDRAWN = auto()
     INVITE = auto()
     CLOSE_INVITATION = auto()
     CONFIRM_PEOPLE = auto()
@@ -66,6 +67,8 @@ def run(command: PageCommand, client: Client, network: HostedNetwork) -> dict[st
             client.volunteer.resume()
         case CommandKind.CANCEL:
             _cancel(client, command.number)
+        case CommandKind.ERASE_WITHDRAWN:
+            client.collection(command.number).erase_withdrawn()
         case _ if network.is_own:  # a home that hosts one network can also show the dashboard of another
             return _manage_group(command, network)
         case _:
@@ -95,4 +98,7 @@ def _manage_group(command: PageCommand, network: HostedNetwork) -> dict[str, Any
 def _cancel(client: Client, number: int) -> None:
     if client.session.host_key is None:
         raise HydraError("the dashboard signs nothing on a public chain", remedy=f"run: hydra-node job cancel {number}")
-    escrow.cancel(client.session, number)  # as `Job.cancel` and `Campaign.cancel` both do
+    if any(each.number == number for each in client.collections()):
+        client.collection(number).close()
+    else:
+        escrow.cancel(client.session, number)  # as `Job.cancel` and `Campaign.cancel` both do

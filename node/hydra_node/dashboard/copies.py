@@ -10,8 +10,9 @@ from hydra_node.roles.sponsor.campaigns.review.submissions import IN_DATASET
 
 def withdrawal_mark(view: ChainView, number: int) -> str:
     """Return a text that changes whenever somebody withdraws items from the campaign with this ID."""
-    on_chain = len(view.history.find(Revoked, job_id=number))
     collection = view.reviews.collection(number)
+    campaigns = collection.state.campaigns if collection else [number]
+    on_chain = sum(len(view.history.find(Revoked, job_id=each)) for each in campaigns)
     if collection is None:
         return str(on_chain)
     in_collection = sum(each.withdrawn is not None for each in collection.uploads())

@@ -12,15 +12,22 @@ import msgspec
 
 from hydra_node.chain.contracts.lifecycle import end_reason, phase_of
 from hydra_node.client.volunteer import VolunteerStatus
+from hydra_node.collection.folder import Collection
 from hydra_node.daemon.activity import earnings_of
 from hydra_node.dashboard import training
 from hydra_node.dashboard.actions import PageAction
+from hydra_node.dashboard.collections import (
+    WITHOUT_CHAIN,
+    campaigns_without_collection,
+    describe_collection,
+    own_collections,
+)
 from hydra_node.dashboard.copies import selection_digest
 from hydra_node.dashboard.tasks import SavedTask, TaskState, TaskStatus
 from hydra_node.dashboard.view import ChainView
 from hydra_node.dashboard.wording import without_flags
 from hydra_node.datasets.columns import with_role
-from hydra_node.errors import InvalidOptionError, printable
+from hydra_node.errors import printable
 from hydra_node.evaluation.results import Outcome
 from hydra_node.events import Plan
 from hydra_node.models.exported.script import script_placeholders
@@ -31,6 +38,7 @@ from hydra_node.protocol.campaigns.documents import download_policy, download_sc
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.roles.participant.computers import Computer
+from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.roles.sponsor.job_choices import quick_and_overnight
 from hydra_node.roles.sponsor.jobs.records import load_record
@@ -47,12 +55,33 @@ def overview(view: ChainView) -> dict[str, Any]:
     Older ones are included if a local wallet sponsors them.
     """
     jobs = _latest(view, view.projection.trainings, MAX_JOBS)
-    campaigns = _latest(view, view.projection.campaigns, MAX_CAMPAIGNS)
     return {
         "jobs": [_status(view, number) | training.describe_summary(view, number) for number in jobs],
         "scored_jobs": training.scored_jobs(view),
-        "campaigns": [_status(view, number) | _campaign_row(view, number) for number in campaigns],
+        "earlier_models": _earlier_models(view),
+        "campaigns": _campaign_rows(view),
     }
+
+
+def _campaign_rows(view: ChainView) -> list[dict[str, Any]]:
+    """Return a row for each collection that this machine hosts, and for the latest other campaigns, newest first."""
+    collections = own_collections(view)
+    campaigns = _latest(view, campaigns_without_collection(view, collections), MAX_CAMPAIGNS)
+    rows = [_status(view, number) | _campaign_row(view, number) for number in campaigns]
+    rows += [_collection_row(view, each) for each in collections]
+    return sorted(rows, key=lambda each: -each["number"])
+
+
+def _collection_row(view: ChainView, collection: Collection) -> dict[str, Any]:
+    campaign = rounds.current_campaign(view.history, collection)
+    return describe_collection(collection, _status(view, campaign) if campaign else WITHOUT_CHAIN)
+
+
+def _collection_page(view: ChainView, collection: Collection) -> dict[str, Any]:
+    campaign = rounds.current_campaign(view.history, collection)
+    row = _collection_row(view, collection)
+    coverage = _coverage(view, campaign) if campaign else {"has_wants": False, "groups": []}
+    return row | coverage | {"can_review": row["is_own"], "contributions": _contributions(view, collection.number)}
 
 
 def _latest(view: ChainView, numbers: Iterable[int], count: int) -> list[int]:
@@ -70,9 +99,18 @@ def job_page(view: ChainView, number: int) -> dict[str, Any] | None:
             | training.describe_details(view, number)
             | {"scored_jobs": training.scored_jobs(view)}
         )
+    if collection := view.reviews.collection(number):
+        return _collection_page(view, collection)
     if number in view.projection.campaigns:
         return _status(view, number) | _campaign_row(view, number) | _campaign_details(view, number)
-    return None
+    return next((each for each in _earlier_models(view) if each["number"] == number), None)
+
+
+def _earlier_models(view: ChainView) -> list[dict[str, Any]]:
+    """Return the JSON of the models that the host keeps of jobs whose chain it has replaced, newest first."""
+    models = (each for each in reversed(view.kept_models()) if each.number not in view.projection.jobs)
+    fields = ("number", "title", "result")
+    return [WITHOUT_CHAIN | {"kind": "model"} | {name: getattr(each, name) for name in fields} for each in models]
 
 
 def describe_machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]:
@@ -106,14 +144,11 @@ def is_outdated(view: ChainView, status: TaskStatus) -> bool:
     return any(digest != selection_digest(view.reviews, number) for number, digest in selections)
 
 
-def require_new_title(view: ChainView, title: str) -> None:
-    """Raise InvalidOptionError if people could mistake a campaign with this title for one that is open or has items."""
-    for number in view.projection.campaigns:
-        row = _status(view, number) | _campaign_row(view, number)
-        is_same = (row["title"] or "").casefold().split() == title.casefold().split()
-        if title and is_same and (row["is_open"] or row["items"]):
-            remedy = f"choose another, or add to collection {number} on its page"
-            raise InvalidOptionError("--title is that of another collection", remedy=remedy)
+def find_namesake(view: ChainView, title: str, besides: int = 0) -> int | None:
+    """Return the ID of a campaign with this title that is open or has items, other than the ID `besides`, or None."""
+    words = title.casefold().split()
+    rows = (each for each in _campaign_rows(view) if each["number"] != besides and (each["is_open"] or each["items"]))
+    return next((each["number"] for each in rows if words and (each["title"] or "").casefold().split() == words), None)
 
 
 def model_inputs(export: Path) -> dict[str, Any]:
@@ -194,16 +229,18 @@ def _contributions(view: ChainView, number: int) -> dict[str, Any] | None:
 
 
 def _campaign_details(view: ChainView, number: int) -> dict[str, Any]:
-    policy = _policy(view, number)
     job = view.projection.jobs[number]
     result = view.projection.rewards.get(number)
-    scores: Scores | None = view.load(download_scores, result.evidence_cid).value if result else None
-    counts = scores.groups if scores else ()
-    groups = campaign_coverage(policy, counts) if policy else []
-    return {
+    return _coverage(view, number) | {
         "can_review": bool(result if job.ended_at else job.started_at) and job.sponsor in view.wallets,
         "contributions": _contributions(view, number),
-        "has_wants": bool(policy and policy.wants),
         "awarded_wei": str(result.total if result else 0),
-        "groups": [group._asdict() for group in groups[:MAX_GROUPS]],
     }
+
+
+def _coverage(view: ChainView, number: int) -> dict[str, Any]:
+    policy = _policy(view, number)
+    result = view.projection.rewards.get(number)
+    scores: Scores | None = view.load(download_scores, result.evidence_cid).value if result else None
+    groups = campaign_coverage(policy, scores.groups if scores else ()) if policy else []
+    return {"has_wants": bool(policy and policy.wants), "groups": [group._asdict() for group in groups[:MAX_GROUPS]]}

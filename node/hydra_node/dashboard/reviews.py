@@ -49,12 +49,14 @@ class ReviewApi:
         wallets: Returns the addresses of the local wallets. Only a campaign that one of them sponsors can be reviewed.
         names: Returns the contributors' names, by address.
         on_change: Called with a campaign's ID after each decision about it. It may block.
+        update: Called with a campaign's ID before the `ledger` is read, to bring that up to date. It may block.
     """
 
     ledger: ReviewLedger
     wallets: Callable[[], Container[str]]
     names: Callable[[], Mapping[str, str]]
     on_change: Callable[[int], None] = lambda _campaign: None
+    update: Callable[[int], None] = lambda _campaign: None
 
     def routes(self) -> list[web.RouteDef]:
         path = "/jobs/{job:[0-9]{1,18}}/review"
@@ -75,6 +77,7 @@ class ReviewApi:
 
     def _authorize(self, request: web.Request) -> Delivery:
         campaign = int(request.match_info["job"])
+        self.update(campaign)
         delivery = self.ledger.delivery(campaign)
         if delivery is None:
             command = f"hydra-node campaign review {campaign}"

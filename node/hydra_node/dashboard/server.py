@@ -24,14 +24,15 @@ from aiohttp.typedefs import Handler
 from hydra_node.chain.rpc.client import RETRY_SECONDS
 from hydra_node.client.client import Client
 from hydra_node.dashboard import commands, pages
-from hydra_node.dashboard.actions import AnyAction, CreateCampaign, ExportDataset, PageAction
-from hydra_node.dashboard.copies import withdrawal_mark
+from hydra_node.dashboard.actions import AnyAction, CreateCampaign, ExportDataset, PageAction, ReopenCollection
+from hydra_node.dashboard.collections import ReviewIndex, describe_changes
 from hydra_node.dashboard.group import describe_group
 from hydra_node.dashboard.reviews import ReviewApi
+from hydra_node.dashboard.sentences import SentenceApi
 from hydra_node.dashboard.tasks import SavedTask, TaskRunner
-from hydra_node.dashboard.upkeep import keep_tasks_going
+from hydra_node.dashboard.upkeep import delete_copies_of_other_chains, keep_tasks_going
 from hydra_node.dashboard.uploads import receive_uploads
-from hydra_node.dashboard.view import ChainWatcher
+from hydra_node.dashboard.view import ChainView, ChainWatcher
 from hydra_node.errors import HydraError
 from hydra_node.events import DashboardStarted, Listener
 from hydra_node.gateway.server import listen_url, load_certificate
@@ -81,6 +82,7 @@ class Dashboard(WebServer):
         self._network = HostedNetwork(client)
         self._watcher = watcher
         self._runner = runner
+        self._reviews = reviews
         self._key = key.encode()
         self._client_in_use = asyncio.Lock()  # neither the client nor the network is thread-safe
         routes = [
@@ -94,6 +96,7 @@ class Dashboard(WebServer):
             web.delete("/tasks/{task}", self._delete_task),
             web.get("/downloads/{task}/{ticket}", self._download),
             *reviews.routes(),
+            *SentenceApi(client, runner.expire).routes(),
         ]
         super().__init__(_STATIC, _HEADERS, routes, self._require_key, identify=self._identify_caller)
 
@@ -123,12 +126,18 @@ class Dashboard(WebServer):
             name: pages.describe_task(task, action, status) | self._download_of(task)
             for name, (task, action, status) in found.items()
         }
+        collection = self._reviews.ledger.collection(int(job)) if job else None
+        number = collection.number if collection else int(job or 0)
+        download = ExportDataset(number=number).task_name if job else "datasets"
+        for each in {number, *(found[download][1].copied_campaigns if download in found else ())}:
+            self._reviews.update(each)
         with self._watcher.snapshot(overview=not job) as view:
             if path == "/machine":
                 page: dict[str, Any] | None = pages.describe_machine(view, self._client.volunteer.status())
             else:
-                page = pages.job_page(view, int(job)) if job else pages.overview(view)
-            download = ExportDataset(number=int(job)).task_name if job else "datasets"
+                page = pages.job_page(view, number) if job else pages.overview(view)
+            if page and collection and page["is_own"]:
+                page |= describe_changes(self._client.collection(number), collection.state.prompt_changes)
             if download in found:
                 tasks[download]["is_outdated"] = pages.is_outdated(view, found[download][2])
             chain = {"id": view.chain_id, "now": view.now, "currency": view.currency, "is_hosted": view.is_hosted}
@@ -168,10 +177,11 @@ class Dashboard(WebServer):
 
     def _checked(self, action: PageAction) -> PageAction:
         """Return an action with its `withdrawals` as of now. Raises HydraError if it conflicts with what exists."""
+        for number in action.copied_campaigns:
+            self._reviews.update(number)
         with self._watcher.snapshot(overview=True) as view:
-            if isinstance(action, CreateCampaign):
-                pages.require_new_title(view, action.title)
-            marks = {number: withdrawal_mark(view, number) for number in action.copied_campaigns}
+            _require_distinct_title(view, action)
+            marks = action.withdrawal_marks(view)
         return msgspec.structs.replace(action, withdrawals=marks)
 
     async def _cancel_task(self, request: web.Request) -> web.StreamResponse:
@@ -211,6 +221,18 @@ class Dashboard(WebServer):
         return web.FileResponse(path, headers={hdrs.CONTENT_DISPOSITION: f'attachment; filename="{path.name}"'})
 
 
+def _require_distinct_title(view: ChainView, action: PageAction) -> None:
+    """Raise HydraError if an action would open a collection that people could mistake for another."""
+    if isinstance(action, CreateCampaign) and (other := pages.find_namesake(view, action.title)):
+        remedy = f"choose another, or add to collection {other} on its page"
+        raise HydraError("--title is that of another collection", remedy=remedy)
+    # A collection that was closed without any item has given up its title.
+    collection = view.reviews.collection(action.number) if isinstance(action, ReopenCollection) else None
+    is_empty = collection is not None and not collection.uploads()
+    if collection and is_empty and (other := pages.find_namesake(view, collection.terms.title, collection.number)):
+        raise HydraError(f"collection {other} has the same title", remedy="add to that one instead")
+
+
 def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] = ()) -> Operation[None]:
     """Serve the dashboard, a web page for following and running jobs, in the background until it is canceled.
 
@@ -243,7 +265,10 @@ def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] =
             watcher = stack.enter_context(contextlib.closing(ChainWatcher(chain, host.ipfs, wallets, home)))
             runner = TaskRunner(folder, session.config.environment())
             stack.enter_context(runner.running())
-            reviews = ReviewApi(ReviewLedger.of(home, chain), wallets, watcher.names, runner.expire)
+            await asyncio.to_thread(delete_copies_of_other_chains, runner)
+            ledger = ReviewLedger.of(home, chain)
+            index = ReviewIndex(session, watcher, ledger)
+            reviews = ReviewApi(ledger, wallets, watcher.names, runner.expire, index.update)
             server = Dashboard(client, watcher, runner, reviews, key)
             async with server.running(address, port, tls) as chosen:
                 url = f"{listen_url(address, chosen, secure=tls is not None)}#key={key}"

@@ -30,6 +30,10 @@ MAX_ATTEMPTS = 3
 _CANCELED = "canceled"
 
 
+class FolderInUseError(HydraError):
+    """Another dashboard has locked a folder of tasks."""
+
+
 class TaskState(StrEnum):
     """The state of one of the dashboard's background tasks.
 
@@ -145,13 +149,13 @@ class TaskRunner:
         Their tasks go on the next time that the dashboard runs.
 
         Raises:
-            HydraError: Another dashboard has locked the folder. Each would give the same task a worker.
+            FolderInUseError: Another dashboard has locked the folder. Each would give the same task a worker.
         """
         try:
             held = FileLock(self.folder / "lock").acquire(timeout=0)
         except Timeout:
             remedy = "use that one, or stop it; on a host, its link comes from: hydra-node host start"
-            raise HydraError("a dashboard for this network already runs in this home", remedy=remedy) from None
+            raise FolderInUseError("a dashboard for this network already runs in this home", remedy=remedy) from None
         with held:
             # A crash can leave half an upload, or half a task that the page neither shows nor can replace.
             whole = self.tasks()

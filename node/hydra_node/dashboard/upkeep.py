@@ -1,21 +1,24 @@
 """What the dashboard does about its tasks by itself, whether or not the page is open."""
 
 import asyncio
+import contextlib
 import logging
+import time
 from collections.abc import Callable
 
 from hydra_node.client.client import Client
 from hydra_node.daemon.activity import TrainerState
-from hydra_node.dashboard.actions import ExportModel, StartVolunteer
-from hydra_node.dashboard.copies import withdrawal_mark
+from hydra_node.dashboard.actions import ExportModel, MakeBackup, StartVolunteer
 from hydra_node.dashboard.group import own_trainer_state
-from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState
+from hydra_node.dashboard.tasks import FolderInUseError, SavedTask, TaskRunner, TaskState
 from hydra_node.dashboard.training import is_trained
 from hydra_node.dashboard.view import ChainWatcher
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor import escrow
 
 TASK_CHECK_SECONDS = 2.0
+BACKUP_SECONDS = 86_400
+"""How long a backup waits for its download. It is as large as all collections, and of no use on the host's own disk."""
 
 _log = logging.getLogger(__name__)
 
@@ -32,6 +35,7 @@ async def keep_tasks_going(
         try:
             runner.resume_interrupted()
             await asyncio.to_thread(_expire_withdrawn, runner, watcher)
+            await asyncio.to_thread(_delete_old_backup, runner)
             await asyncio.to_thread(_finish_cancellations, runner, client)
             if lending.is_done and await asyncio.to_thread(own_trainer_state, client) is TrainerState.STOPPED:
                 runner.delete(lending)  # since its owner has ended that
@@ -45,11 +49,30 @@ async def keep_tasks_going(
 def _expire_withdrawn(runner: TaskRunner, watcher: ChainWatcher) -> None:
     """Delete each copy of a campaign's items from which somebody has withdrawn since its task began."""
     for task, action, status in runner.tasks().values():
-        if action.copied_campaigns and status.state is not TaskState.FAILED:
+        if (action.copied_campaigns or action.withdrawals) and status.state is not TaskState.FAILED:
             with watcher.snapshot(overview=True) as view:
-                marks = {number: withdrawal_mark(view, number) for number in action.copied_campaigns}
+                marks = action.withdrawal_marks(view)
             if marks != action.withdrawals:
                 runner.discard(task, action, "somebody has withdrawn data since you asked for this, so do it again")
+
+
+def _delete_old_backup(runner: TaskRunner) -> None:
+    task = SavedTask(runner.folder / MakeBackup().task_name)
+    status = task.status()
+    if status and status.state is not TaskState.RUNNING and time.time() > status.started_at + BACKUP_SECONDS:
+        runner.delete(task)
+
+
+def delete_copies_of_other_chains(runner: TaskRunner) -> None:
+    """Delete the downloads and backups from before the host replaced its chain, which no withdrawal would reach."""
+    for folder in runner.folder.parent.iterdir():
+        if folder.is_dir() and folder != runner.folder:
+            other = TaskRunner(folder, {})
+            # If the folder is locked, a dashboard for another network runs there, and looks after it.
+            with contextlib.suppress(FolderInUseError), other.running():
+                for task, action, _ in other.tasks().values():
+                    if action.copied_campaigns or isinstance(action, MakeBackup):
+                        other.delete(task)
 
 
 def _finish_cancellations(runner: TaskRunner, client: Client) -> None:

@@ -20,6 +20,7 @@ from hydra_node.roles.participant.computers import Computer, fetch_computers
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.jobs import records
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
+from hydra_node.roles.sponsor.jobs.kept_models import KeptModel, list_kept_models
 from hydra_node.web.cache import CachedDocument, DocumentCache
 
 _CACHE_ENTRIES = 1024  # a spec, a result and a few segments for every job of the overview
@@ -39,6 +40,7 @@ class ChainView:
         names: The names of a hosted network's people and members, by address. Only its owner learns them.
         computers: Asks a hosted network for the computers and tabs that could train. Blocking.
         reviews: The campaigns' items that this machine has fetched, and the decisions about them.
+        kept_models: Returns the models of ended jobs that the host keeps, if this machine is the host.
         run_of: Returns the checkpoints and the validation curve that this machine has of a job, given its ID.
         outcome_of: Returns a checkpoint's results on a test set, given its CID.
         assessment_of: Returns a checkpoint's comparison with its baseline, given its CID.
@@ -55,6 +57,7 @@ class ChainView:
     names: Mapping[str, str]
     computers: Callable[[], list[Computer]]
     reviews: ReviewLedger
+    kept_models: Callable[[], list[KeptModel]]
     run_of: Callable[[int], RunFolder]
     outcome_of: Callable[[str], Outcome | None]
     assessment_of: Callable[[str], Assessment | None]
@@ -114,6 +117,7 @@ class ChainWatcher:
         client = self._client
         with self._lock:
             client.history.poll()
+            reviews = ReviewLedger.of(self._home, client)
             yield ChainView(
                 chain_id=client.rpc.chain_id,
                 training_registry=client.training.address,
@@ -125,7 +129,8 @@ class ChainWatcher:
                 wallets=self._wallets(),
                 names=self.names(),
                 computers=partial(fetch_computers, client.rpc),
-                reviews=ReviewLedger.of(self._home, client),
+                reviews=reviews,
+                kept_models=partial(list_kept_models, self._home) if reviews.collections else list,
                 run_of=self._run_of,
                 outcome_of=partial(records.load_outcome, self._home),
                 assessment_of=partial(records.load_assessment, self._home),

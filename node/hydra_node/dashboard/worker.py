@@ -88,6 +88,7 @@ def run(task: SavedTask) -> None:
             filesystem.remove(task.folder / OUTPUT)
             filesystem.replace(draft, task.folder / OUTPUT)
     except HydraError as error:
+        filesystem.remove(draft)  # which may hold items, and which no withdrawal would reach
         error.respell({})  # back to flags, each of which the page replaces by the title of a field
         status.error = reporter.shorten(str(error))
         status.columns = error.columns[:MAX_COLUMNS] if isinstance(error, InvalidDataError) else ()

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import socket
+import time
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -22,6 +23,7 @@ from hydra_node.dashboard.actions import (
     CreateCampaign,
     ExportDataset,
     ExportModel,
+    MakeBackup,
     PlanJob,
     Predict,
     StartJob,
@@ -35,7 +37,7 @@ from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice, Topic
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
-from hydra_node.system import supervisor
+from hydra_node.system import filesystem, supervisor
 from hydra_node.web import server
 from tests.integration.dashboard.test_tasks import install_model, wait_for_end
 from tests.support.dashboards import WITH_KEY, chainless_dashboard
@@ -179,6 +181,26 @@ async def test_cancel_leaves_no_collection_open_whenever_it_comes(
         runner.cancel(task)
     await tend(runner, snapshot())
     assert campaigns == canceled == opened and not runner.tasks()
+
+
+@pytest.mark.parametrize(("hours", "stays"), [(23, True), (25, False)])
+async def test_a_backup_is_deleted_after_a_day(runner: TaskRunner, hours: int, stays: bool) -> None:
+    runner.start(MakeBackup(withdrawals=MakeBackup().withdrawal_marks(snapshot())))
+    task = SavedTask(runner.folder / "backup")
+    task.save_status(TaskStatus(state=TaskState.DONE, started_at=int(time.time()) - hours * 3600))
+    await tend(runner, snapshot())
+    assert task.is_done == task.folder.exists() == stays
+
+
+@pytest.mark.usefixtures("runner")
+def test_a_new_chain_leaves_no_copy_of_items_in_the_folder_of_the_old(tmp_path: Path) -> None:
+    old, new = (TaskRunner(filesystem.private_directory(tmp_path / name), {}) for name in ("old", "new"))
+    for each in (old, new):
+        prepare_download(each, 1)
+        each.start(MakeBackup())
+        each.start(ExportModel(number=2))
+    upkeep.delete_copies_of_other_chains(new)
+    assert set(old.tasks()) == {"model-2"} and set(new.tasks()) == {"dataset-1", "backup", "model-2"}
 
 
 def test_a_new_export_waits_for_a_running_prediction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -67,6 +67,7 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
         "wallets": {ADA: "ada"},
         "names": {},
         "computers": list,
+        "kept_models": list,
         "reviews": MagicMock(delivery=lambda _: None, collection=lambda _: None, collections=None),
     }
     records = {

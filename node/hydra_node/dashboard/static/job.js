@@ -2,8 +2,8 @@
 
 import { command } from "./api.js";
 import { campaignActions, campaignTiles, contributionTables, showReopening, withdrawnPanel } from "./collect.js";
-import { at, bdi, buttonBar, facts, h, hint, panel, show, table, tile, tileList, update } from "./dom.js";
-import { account, amount, count, isHosted, named, percent, phase } from "./format.js";
+import { at, bdi, buttonBar, facts, h, hint, panel, paragraph, show, table, tile, tileList, update } from "./dom.js";
+import { account, amount, capitalized, count, isHosted, named, percent, phase } from "./format.js";
 import { outcome } from "./outcome.js";
 import { codeChooser, computersPanel, volunteerButton, waitingPeople } from "./people.js";
 import { besideOthers, modelPanel, showTryBox } from "./results.js";
@@ -32,9 +32,28 @@ export function job({ page, tasks, group }) {
   const title = page.title ?? named(page);
   show("job-title", bdi(title), " ", phase(page));
   document.title = `${title} · Hydra`;
+  if (page.kind === "model") return earlierModel(page, tasks);
   part("summary", page, () => summary(page));
   if (page.kind === "training") trainingJob(page, tasks, group);
   else campaign(page, tasks, group);
+}
+
+/** Draw the page of a job of which only the model is left, as after a backup was restored. */
+function earlierModel({ number, result }, tasks) {
+  const task = tasks[`model-${number}`];
+  part("summary", number, () => h("p", { class: "lead" }, `Job ${number}`));
+  part(
+    "outcome",
+    result,
+    () =>
+      result.length > 0 &&
+      panel(
+        "Result",
+        result.map((line) => paragraph(capitalized(line))),
+      ),
+  );
+  showTryBox(number, tasks);
+  part("model", task, () => modelPanel({ number, model: true }, task));
 }
 
 function trainingJob(page, tasks, group) {

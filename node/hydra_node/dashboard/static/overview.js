@@ -56,8 +56,8 @@ export function campaignList(campaigns) {
 }
 
 /** Return the ID of the step in index.html that an organizer should take next. */
-function nextStep({ jobs, campaigns, scored_jobs: scored }) {
-  if (scored.length > 0) return "step-results";
+function nextStep({ jobs, campaigns, scored_jobs: scored, earlier_models: earlier }) {
+  if (scored.length + earlier.length > 0) return "step-results";
   if (jobs.length > 0 || campaigns.some((each) => each.items > 0 && !each.is_open)) return "step-train";
   return campaigns.length > 0 ? "step-people" : "step-collect";
 }

@@ -3,7 +3,7 @@
 
 import { startTask } from "./api.js";
 import { at, bdi, buttonBar, h, hint, panel, paragraph, show, table, update } from "./dom.js";
-import { count, size } from "./format.js";
+import { capitalized, count, size } from "./format.js";
 import { change, figure, interval, outcome } from "./outcome.js";
 import { button, progress } from "./tasks.js";
 
@@ -39,15 +39,18 @@ function scoreTable(jobs, ...columns) {
 
 /** Draw the Results page, which lists the scores of all jobs that have one. */
 export function results({ page }) {
-  const scored = page.scored_jobs;
+  const { scored_jobs: scored, earlier_models: earlier } = page;
   const start = [
     "No model is finished yet. ",
     h("a", { href: "#train" }, "Train one"),
     ", and its result appears here.",
   ];
-  update("results-list", scored, () =>
-    h("div", { class: "panel" }, scored.length > 0 ? scoreTable(scored) : paragraph(start)),
-  );
+  const columns = [SCORE_COLUMNS[0], ["Result", (each) => capitalized(each.result[0] ?? "not measured")]];
+  update("results-list", [scored, earlier], () => [
+    scored.length > 0 && h("div", { class: "panel" }, scoreTable(scored)),
+    earlier.length > 0 && panel("Earlier models", table("Earlier models", columns, earlier)),
+    scored.length + earlier.length === 0 && h("div", { class: "panel" }, paragraph(start)),
+  ]);
 }
 
 /**

@@ -58,7 +58,7 @@ function editor({ index, text, recordings }) {
   const those = recordings === 1 ? "the recording that was" : `the ${count(recordings)} recordings that were`;
   const save = () => {
     const fields = { action: "correct", index, text: field.value, apply_to_recordings: box.checked };
-    return change(fields, "Corrected. The new wording is at the end of the list, and the old one is retired.");
+    return change(fields, "Corrected. People now get the new wording, and the old one is retired.");
   };
   return [
     field,
