@@ -1,5 +1,7 @@
 """Small collections of recordings, without a host."""
 
+import secrets
+
 import numpy as np
 
 from hydra_node.collection.entries import NextRound, Terms
@@ -10,7 +12,6 @@ from hydra_node.datasets.items import Item
 from hydra_node.ipfs.ipld import unixfs
 
 SPEECH = (Column("audio", "audio", shape=(80_000,)), Column("text", "text", "completion", shape=(99,)))
-_RANDOM = np.random.default_rng(0)
 
 
 def create(folder, columns=SPEECH, **terms):
@@ -38,7 +39,9 @@ def recording(text):
 
 def give_all(collection, texts, person="ada", **options):
     found = list(map(recording, texts))
-    return collection.receive(found, person, str(unixfs.cid_of(items.pack(found))), _RANDOM.bytes(32), **options), found
+    return collection.receive(
+        found, person, str(unixfs.cid_of(items.pack(found))), secrets.token_bytes(32), **options
+    ), found
 
 
 def give(collection, text, person="ada", **options):

@@ -75,7 +75,7 @@ def merge(collection: Collection, copy: Collection) -> None:
                 files.write(collection.path, {name: filesystem.read_shared(copy.path / name) for name in names})
         return entries
 
-    collection.record(missing)
+    collection.record(missing, is_atomic=True)
     collection.finish_withdrawals()
 
 

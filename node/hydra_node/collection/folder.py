@@ -154,10 +154,13 @@ class Collection:
             self._append([change] if change != PromptsChanged() else [])
             return indices
 
-    def record(self, decide: Callable[[CollectionState], Sequence[Entry]]) -> None:
-        """Add the entries that `decide` returns for the current state, which nobody else can change meanwhile."""
+    def record(self, decide: Callable[[CollectionState], Sequence[Entry]], *, is_atomic: bool = False) -> None:
+        """Add the entries that `decide` returns for the current state, which nobody else can change meanwhile.
+
+        With `is_atomic`, a crash leaves all of them or none, which takes longer.
+        """
         with self._locked():
-            self._append(decide(self.state))
+            self._append(decide(self.state), is_atomic=is_atomic)
 
     def add_examples(self, examples: Sequence[Item], lineage: Lineage, payload: str) -> None:
         """Store the sponsor's examples, packed as `payload`, which came from the submissions in `lineage`, if any."""
@@ -232,8 +235,7 @@ class Collection:
                 raise HydraError("the submission has no such item", remedy="reload the page")
             stayed = tuple(each for each in range(len(upload.rows)) if each not in indices)
             rest = self._part(upload, stayed) if stayed else []
-            # The rest comes first, since a crash that cuts these lines off must not lose it.
-            self._append([*rest, self._put_aside(upload, stayed)])
+            self._append([*rest, self._put_aside(upload, stayed)], is_atomic=True)
             self._finish_withdrawals()
             return self.uploads()[-1] if stayed else None
 
@@ -275,7 +277,7 @@ class Collection:
             [arrived] = (each for each in entries if isinstance(each, Arrived))
             same = self.state.with_payload(arrived.payload)  # given again, or brought back just before a crash
             known = [each for each in same if each.received.contributor == arrived.contributor]
-            self._append([] if known else entries)
+            self._append([] if known else entries, is_atomic=True)
             filesystem.remove(folder / _UPLOAD_FILE)
             return known[0] if known else self.uploads()[-1]
 
@@ -329,7 +331,9 @@ class Collection:
         def is_withdrawn(entry: Entry) -> bool:
             if isinstance(entry, Examples):
                 return entry != state.examples
-            return isinstance(entry, Items | Decided) and entry.upload in withdrawn
+            if isinstance(entry, Items):  # also those of an upload whose arrival a crash has cut off
+                return entry.upload not in state.uploads or entry.rows != state.uploads[entry.upload].rows
+            return isinstance(entry, Decided) and entry.upload in withdrawn
 
         if not (self._record.is_damaged or state.unerased):
             return
@@ -341,7 +345,9 @@ class Collection:
             for name in set(files.paths_in(columns, erased)) - used:
                 with contextlib.suppress(FileNotFoundError):  # moved before a crash, or with an equal upload
                     filesystem.replace(self.path / name, folder / Path(name).name)
-        filesystem.remove(self.path / TABLE_FILE)  # it has the texts, and is written again
+        # The table has the texts, and is written again. So may the temporary file of a writer that was killed.
+        for path in (self.path / TABLE_FILE, *self.path.rglob(".*.new")):
+            filesystem.remove(path)
         with self._reading:
             self._record.rewrite(lambda entry: not is_withdrawn(entry))
 
@@ -349,11 +355,11 @@ class Collection:
         encoded = [files.to_row(self.terms.columns, item) for item in found]
         return tuple(row for row, _ in encoded), {name: data for _, each in encoded for name, data in each.items()}
 
-    def _append(self, entries: Sequence[Entry]) -> None:
+    def _append(self, entries: Sequence[Entry], *, is_atomic: bool = False) -> None:
         if entries:
             _ = self.state  # the new lines are numbered after those of other processes
             with self._reading:  # or a thread could read one file before the other is written
-                self._record.append(entries)
+                self._record.append(entries, is_atomic=is_atomic)
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:

@@ -75,18 +75,27 @@ class RecordFiles:
         self._stamps = stamps
         return entries, not has_grown
 
-    def append(self, entries: Iterable[Entry]) -> None:
-        """Add entries to both files, durably. Call `read` before and after this, while holding the writers' lock."""
-        if self.is_damaged:
-            self.rewrite(lambda _entry: True)
+    def append(self, entries: Iterable[Entry], *, is_atomic: bool = False) -> None:
+        """Add entries to both files, durably. Call `read` before and after this, while holding the writers' lock.
+
+        A crash or a full disk may leave only the first of the entries. With `is_atomic`, it leaves all or none, for
+        which both files are written anew.
+        """
         first = next(reversed(self._lines), 0) + 1
         text = b"".join(_encode(number, entry) for number, entry in enumerate(entries, first))
+        if is_atomic or self.is_damaged:
+            self._replace(b"".join(self._lines.values()) + text)
+            return
         for path in self._paths:
             filesystem.append_private(path, text)
 
     def rewrite(self, keeps: Callable[[Entry], bool]) -> None:
         """Replace both files with the valid lines whose entry the function `keeps`. The conditions are `append`'s."""
-        text = b"".join(line for line in self._lines.values() if keeps(_ENTRIES.decode(_LINES.decode(line).data)))
+        self._replace(
+            b"".join(each for each in self._lines.values() if keeps(_ENTRIES.decode(_LINES.decode(each).data)))
+        )
+
+    def _replace(self, text: bytes) -> None:
         for path in self._paths:
             filesystem.write_private(path, text)
         self._stamps = [_ABSENT, _ABSENT]

@@ -1,5 +1,6 @@
 """What a collection's entries add up to. This module reads and writes nothing."""
 
+from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
@@ -112,6 +113,7 @@ class CollectionState:
     _contents: dict[int, Items] = field(default_factory=dict)
     _by_payload: dict[str, tuple[int, ...]] = field(default_factory=dict)
     _by_prompt: dict[bytes, int] = field(default_factory=dict)
+    _answers: dict[bytes, tuple[str, ...]] = field(default_factory=dict)  # who has given each, by the prompt's key
     _by_submission: dict[int, int] = field(default_factory=dict)
 
     def apply(self, entry: Entry) -> None:
@@ -155,6 +157,10 @@ class CollectionState:
         """Return the index of the prompt that a row is or answers, or None if the collection has no such prompt."""
         return self._by_prompt.get(self._prompt_key(row))
 
+    def answers(self) -> dict[int, tuple[str, ...]]:
+        """Return the contributor of each item that is not withdrawn, by the index of the prompt that it answers."""
+        return {self._by_prompt[key]: people for key, people in list(self._answers.items()) if key in self._by_prompt}
+
     def with_payload(self, payload: str) -> list[Upload]:
         """Return the uploads that are not withdrawn and have this CID. Several people may give the same answers."""
         uploads = (self.uploads[number] for number in self._by_payload.get(payload, ()))
@@ -172,6 +178,9 @@ class CollectionState:
     def _prompt_key(self, row: StoredRow) -> bytes:
         return json.encode([row[name] for name in self.terms.prompted] if row and self.terms else None)
 
+    def _answered_by(self, upload: Upload) -> list[bytes]:
+        return [self._prompt_key(row) for row in upload.rows if row] if self.terms and self.terms.prompted else []
+
     def _schedule(self, entry: Closed | NextRound | Round) -> None:
         if isinstance(entry, Round):
             self.rounds = (*self.rounds, entry)
@@ -186,6 +195,9 @@ class CollectionState:
             self._by_submission[entry.submission] = entry.upload
         if isinstance(entry, UploadWithdrawn) and upload.rows:
             self.unerased[entry.upload] = upload.rows
+            giver = Counter([upload.received.contributor])
+            for key in self._answered_by(upload):
+                self._answers[key] = tuple((Counter(self._answers.get(key)) - giver).elements())
 
     def _receive(self, entry: Arrived) -> None:
         content = self._contents.pop(entry.upload, None)
@@ -193,6 +205,8 @@ class CollectionState:
             self.uploads[entry.upload] = replace(earlier, received=entry, submitted=None)
         else:
             self.uploads[entry.upload] = Upload(entry, content.rows if content else ())
+            for key in self._answered_by(self.uploads[entry.upload]):
+                self._answers[key] = (*self._answers.get(key, ()), entry.contributor)
         if entry.upload not in (same := self._by_payload.get(entry.payload, ())):
             self._by_payload[entry.payload] = (*same, entry.upload)
         self.commitments[entry.contributor, entry.commitment] = entry.upload

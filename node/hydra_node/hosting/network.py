@@ -508,7 +508,7 @@ class HostedNetwork:
         )
 
     def _repair(self, *, new_chain: bool) -> None:
-        """Migrate an earlier release's files, and set the owner's damaged databases aside, unless all is running."""
+        """Migrate an earlier release's files, unless the host runs, and delete the owner's damaged databases."""
         folder, home = self._folder, self._session.config.home
         if not folder.exists():
             return

@@ -45,7 +45,7 @@ from hydra_node.hosting.member_api import MAX_GAS, MemberApi, MemberBudget, Meth
 from hydra_node.hosting.members import GroupMember, HostService, MemberBook
 from hydra_node.hosting.operator_api import ALLOW, INVITE, REMOVE, REVOKE, STATE, HostState
 from hydra_node.hosting.reach import NetworkSurvey
-from hydra_node.hosting.recovery import replacement
+from hydra_node.hosting.recovery import backups, replacement
 from hydra_node.hosting.recovery.chain_record import ChainRecord
 from hydra_node.hosting.services import NextCampaigns, OrganizerPage, ServiceProcess
 from hydra_node.hosting.treasury import OPERATOR, Treasury
@@ -129,6 +129,7 @@ async def run(folder: HostFolder) -> None:
     await asyncio.to_thread(migration.migrate, folder, lambda event: log.info("%s", event))
     record = await asyncio.to_thread(replacement.prepare_chain, folder)
     await asyncio.to_thread(services.discard_damaged_databases, folder)
+    await asyncio.to_thread(backups.discard_unpacked, folder)
     options = folder.options()
     identity = folder.identity()
     operator = Identity.from_seed(folder.access(OPERATOR).secret)

@@ -66,7 +66,7 @@ def spare_resources(folder: HostFolder, client: ChainClient) -> HostResources:
 
 
 def discard_damaged_databases(folder: HostFolder) -> None:
-    """Move the damaged databases of a host's stopped services aside. Blocking.
+    """Delete the damaged databases of a host's stopped services. Blocking.
 
     None of them has anything that the chain and the collections lack, apart from what is under way.
     """

@@ -10,6 +10,7 @@ from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.rpc import hosted_url
 from hydra_node.errors import HydraError
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.recovery.chain_record import ChainRecord
@@ -17,11 +18,13 @@ from hydra_node.ipfs.blockstore.erasure import erase
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.roles.participant.withdrawals import withdrawn_from
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.rounds import running_campaigns
 
 INTERVAL_SECONDS = 10.0
 _SERVICES_STORES = "*/nodes/*/*/store"
 _STORES = ("nodes/*/*/store", f"host/{_SERVICES_STORES}")  # the owner's and the services', within the owner's home
+_REVIEWS = ("reviews", "host/page/nodes/*/*/reviews")
 
 _log = logging.getLogger(__name__)
 
@@ -35,7 +38,7 @@ def tidy_collections(folder: HostFolder) -> None:
 
 
 def erase_withdrawn(folder: HostFolder, is_being_scored: Callable[[int], bool]) -> None:
-    """Erase withdrawn items from the block stores of the host and its owner. Blocking.
+    """Erase withdrawn items from the block stores and reviews of the host and its owner. Blocking.
 
     A vote would fail if its inputs vanished, so one withdrawal could cost everybody else their credits. The items of a
     campaign that `is_being_scored` therefore stay until its end. A sponsor's examples always stay, since anybody who
@@ -54,6 +57,10 @@ def erase_withdrawn(folder: HostFolder, is_being_scored: Callable[[int], bool]) 
     if payloads := [Cid.parse(each) for each in withdrawn - kept]:
         for store in block_stores(folder):
             erase(store, payloads)
+        # Those of former chains too, which nothing else opens any more.
+        name = f"{hosted_url.label_of(folder.identity().public_key)}-*.sqlite"
+        for path in (each for pattern in _REVIEWS for each in folder.path.parent.glob(f"{pattern}/{name}")):
+            ReviewLedger(path).forget(map(str, payloads))
 
 
 def block_stores(folder: HostFolder) -> list[BlockStore]:

@@ -40,6 +40,7 @@ def open_database(
     db = sqlite3.connect(path or ":memory:", timeout=timeout, isolation_level=None, check_same_thread=False)
     try:
         db.execute(f"PRAGMA locking_mode = {'EXCLUSIVE' if is_exclusive else 'NORMAL'}")
+        db.execute("PRAGMA secure_delete = ON")  # or a withdrawn text would stay in the file's free space
         db.execute("PRAGMA fullfsync = ON")  # on macOS, a plain fsync leaves the data in the drive's cache
         db.execute(f"PRAGMA synchronous = {'NORMAL' if is_cache else 'FULL'}")
         is_current = not _pending(db, path, migrations)
@@ -98,13 +99,12 @@ def is_damaged(path: Path) -> bool:
 
 
 def discard_if_damaged(path: Path) -> bool:
-    """Move a damaged SQLite file aside, so that its next user begins a new one, and return whether it was damaged."""
+    """Delete a damaged SQLite file, so that its next user begins a new one, and return whether it was damaged."""
     if not (path.exists() and is_damaged(path)):
         return False
     _log.warning("%s is damaged, and is made anew", path)
-    for suffix in ("-wal", "-shm"):  # first, or a crash would leave them to the new file
+    for suffix in ("-wal", "-shm", ""):  # in this order, or a crash would leave the log to the new file
         filesystem.remove(path.with_name(path.name + suffix))
-    filesystem.replace(path, path.with_suffix(".damaged"))
     return True
 
 

@@ -58,7 +58,7 @@ class Group:
                     await person.poll_until(1, answer["id"], until)
                 return answer["commitment"]
 
-        link = self.host.page_link()
+        link = "" if self.links.keys() >= set(names) else self.host.page_link()
         return [asyncio.run(asyncio.wait_for(give(name), PATIENCE_SECONDS)) for name in names]
 
     def clips(self, *without):

@@ -1,7 +1,6 @@
 """A hosted network is restarted, damaged, backed up and moved, and gives phones HTTPS."""
 
 import json
-import re
 import shutil
 import socket
 import time
@@ -19,6 +18,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.hosted_url import access_in
 from hydra_node.daemon import LOG_FILE, background
 from hydra_node.devnet.chains import free_port
+from hydra_node.errors import NewerFormatError
 from hydra_node.hosting.members import MEMBER_CREDITS
 from hydra_node.session.node import WalletNode
 from hydra_node.system import supervisor
@@ -79,16 +79,22 @@ def test_a_backup_moves_the_network_to_another_machine(host: Hosted, tmp_path: P
     assert file.stat().st_mode & 0o077 == 0 and ann.balance().stake_wei["trainer"] == 123 * HYDRA
     with pytest.raises(HydraError, match="already exists"):
         host.network.backup(file)
-    with pytest.raises(HydraError, match="already hosts"):
-        host.network.start(restore=file)
+    with hosted(tmp_path / "other") as other:
+        with pytest.raises(HydraError, match="already hosts another network"):
+            other.network.start(restore=file)
+        assert not other.network.status().problems
+    old_transfer = ann.session.signer.sender.outbox.by_nonce(0)[0].attempts[0].raw
     host.network.stop()
 
     with hosted(tmp_path / "moved", restore=file) as moved:
         invitation = moved.network.status().invitations[0]
         ann.join(invitation.link)
-        assert ann.balance().stake_wei["trainer"] == 123 * HYDRA
+        assert ann.session.reader.token.balance_of(ann.address) == MEMBER_CREDITS * HYDRA, "the new chain has no stake"
+        with pytest.raises(HydraError):
+            ann.session.reader.rpc.request("eth_sendRawTransaction", f"0x{old_transfer.hex()}")
+        ann.stake(5)
         assert moved.network.status().invitations[0].uses_left == invitation.uses_left
-        assert moved.owner.address == owner, "the owner keeps their jobs and campaigns"
+        assert moved.owner.address == owner, "the owner keeps their collections"
         assert [each.address for each in moved.network.members() if each.may_sponsor] == [owner]
         moved.owner.transfer(1, ann.address)
 
@@ -120,25 +126,19 @@ def test_a_member_goes_on_after_a_move(host: Hosted, tmp_path: Path) -> None:
         ann.volunteer.stop()
 
 
-def test_a_network_of_an_earlier_release_is_kept_and_the_remedy_begins_a_new_one(host: Hosted) -> None:
+def test_a_network_of_a_later_release_is_refused_and_left_unchanged(host: Hosted, tmp_path: Path) -> None:
     host.network.stop()
-    record = json.loads(host.folder.deployment_file.read_text()) | {"release": "0.4.0"}
-    del record["origin"]["parameters"]["operator"]
+    record = json.loads(host.folder.deployment_file.read_text()) | {"release": "9.0.0", "unknown": 1}
     host.folder.deployment_file.write_text(json.dumps(record))
 
     def contents() -> dict[Path, bytes]:
         return {file: file.read_bytes() for file in host.folder.path.rglob("*") if file.is_file()}
 
     before = contents()
-    with pytest.raises(HydraError, match=r"needs Hydra 0\.4.*unclaimed pay are unchanged") as refused:
-        host.network.start()
+    for attempt in (host.network.start, lambda: host.network.backup(tmp_path / "network.zip")):
+        with pytest.raises(NewerFormatError):
+            attempt()
     assert contents() == before
-
-    for command in re.findall(r"hydra-node ([a-z ]+);", refused.value.remedy):
-        assert run_in(host.home, *command.split()).returncode == 0
-    host.folder.path.rename(host.home / "earlier")
-    with hosted(host.home) as new:
-        assert [each.name for each in new.network.members() if each.may_sponsor]
 
 
 def test_bad_input_changes_nothing(tmp_path: Path) -> None:

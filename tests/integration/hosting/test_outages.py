@@ -26,6 +26,7 @@ from hydra_node.hosting import server
 from hydra_node.hosting.services import spare_resources
 from hydra_node.hosting.treasury import OPERATOR
 from hydra_node.protocol.jobs.certified_head import certified_head_of
+from hydra_node.system import supervisor
 from tests.support.commands import PASSWORD, run_in
 from tests.support.computers import Computer, eventually
 from tests.support.hosting import Hosted, hosted
@@ -111,10 +112,18 @@ def size_of(folder: Path) -> int:
     return sum(file.stat().st_size for file in folder.rglob("*") if file.is_file())
 
 
-def restore(host: Hosted, backup: Path) -> None:
+def copy_folder(host: Hosted, copy: Path) -> None:
+    """Copy the host's folder with its chain, as a system's backup does, and as `host backup` of 0.6 did."""
+    supervisor.stop(host.folder.record_file)
+    shutil.copytree(host.folder.path, copy, ignore=shutil.ignore_patterns("run"))
+    host.network.start()
+
+
+def restore(host: Hosted, copy: Path) -> None:
     host.network.stop()
     shutil.rmtree(host.folder.path)
-    host.network.start(restore=backup)
+    shutil.copytree(copy, host.folder.path)
+    host.network.start()
 
 
 def test_an_idle_day_takes_no_space_and_a_campaign_still_closes_on_time(
@@ -243,9 +252,9 @@ def test_a_job_that_a_restore_has_lost_is_opened_by_repeating_its_command(host: 
     with member(host, "ann", may_sponsor=True) as ann:
         data = ("--data", str(table(tmp_path / "rows.csv", seed=1)), "--label", "label")
         command = ("job", "create", "--model", "mlp", *data, "--no-wait", "--yes")
-        host.network.backup(tmp_path / "monday.zip")
+        copy_folder(host, tmp_path / "monday")
         assert run_in(ann.config.home, *command, timeout=400).returncode == 0
-        restore(host, tmp_path / "monday.zip")
+        restore(host, tmp_path / "monday")
         for _ in range(2):
             repeated = run_in(ann.config.home, *command, timeout=400)
             assert repeated.returncode == 0 and "restored an older backup" in repeated.stderr, repeated.stderr
@@ -256,7 +265,7 @@ def test_a_member_sends_again_only_what_still_means_the_same(host: Hosted, tmp_p
     chain = host.owner.session.reader
     with member(host, "ann") as ann:
         kept = open_campaign(host.owner, "in the backup")
-        host.network.backup(tmp_path / "monday.zip")
+        copy_folder(host, tmp_path / "monday")
         lost = open_campaign(host.owner, "after the backup")
         ann.stake(123)
         ann.transfer(7, host.owner.address)
@@ -264,7 +273,7 @@ def test_a_member_sends_again_only_what_still_means_the_same(host: Hosted, tmp_p
             ann.campaign(campaign).submit(table(tmp_path / f"{seed}.csv", seed), columns=LABELED)
         ann.volunteer.stop()
 
-        restore(host, tmp_path / "monday.zip")
+        restore(host, tmp_path / "monday")
         assert open_campaign(host.owner, "one that Ann has never seen") == lost
         before = chain.token.balance_of(host.owner.address)
         ann.volunteer.start(train=False)
@@ -280,13 +289,13 @@ def test_a_member_sends_again_only_what_still_means_the_same(host: Hosted, tmp_p
 def test_a_volunteer_goes_on_by_itself_when_its_job_is_lost(host: Hosted, tmp_path: Path) -> None:
     chain = host.owner.session.reader
     with member(host, "ann") as ann:
-        host.network.backup(tmp_path / "monday.zip")
+        copy_folder(host, tmp_path / "monday")
         ann.volunteer.start()
         lost = host.owner.create_job(long_job(host.owner))
         eventually(lambda: certified_head_of(fresh(chain), lost.number).step, "certified step")
         following = host.owner.session.start(lost._follow)
 
-        restore(host, tmp_path / "monday.zip")
+        restore(host, tmp_path / "monday")
         with pytest.raises(HydraError, match="restored an older backup"):
             following.wait(300)
         other_data = table(tmp_path / "other.csv", seed=5)

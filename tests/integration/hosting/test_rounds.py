@@ -128,7 +128,7 @@ def test_a_host_goes_on_with_a_new_chain_after_damage_and_after_a_change_of_the_
     ada, _ = group.give("Ada", "Bola", until="revealed")
     kept(group, 4).correct(1, 0, "the right words")
     before, expected = offered(group, "Ada"), group.pull()
-    wait_for(lambda: b'"items":2' in host.folder.chains_file.read_bytes())
+    wait_for(lambda: host.folder.chains_file.read_bytes().count(b'"items":2') == 2)
     try:
         ann.volunteer.start()
         network.stop()

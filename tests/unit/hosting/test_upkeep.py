@@ -10,12 +10,15 @@ from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.upkeep import erase_withdrawn, tidy_collections
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.p2p.identity import Identity
 from tests.support.collections import SPEECH, create, give, holds, recording, reopened
 
 
 @pytest.fixture
 def folder(tmp_path):
-    return HostFolder(tmp_path / "host")
+    folder = HostFolder(tmp_path / "host")
+    Identity.load_or_create(folder.key_file)
+    return folder
 
 
 def second_collection(folder):

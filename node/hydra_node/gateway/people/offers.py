@@ -3,7 +3,7 @@
 Phones know a collection by its number alone. Its campaigns come and go, and its sentences change, without their notice.
 """
 
-from collections import Counter, defaultdict
+from collections import Counter
 from functools import lru_cache
 
 import msgspec
@@ -64,18 +64,16 @@ def _read_prompts(collection: Collection, _count: int) -> Prompts:
 
 
 def count_answers(collection: Collection, account: str, prompts: int) -> bytes:
-    """Return for each of a collection's first `prompts` how many people have answered it, as one byte.
+    """Return for each of a collection's first `prompts` how often it has been answered, as one byte.
 
     That is `ANSWERED` for a prompt that is not to be offered to `account`: one that it has answered, or a retired one.
     """
-    state, people = collection.state, defaultdict[int | None, set[str]](set)
-    for upload in collection.uploads():
-        for index in map(state.prompt_of, upload.rows):
-            people[index].add(upload.received.contributor)
-    return bytes(
-        ANSWERED if index in state.retired or account in people[index] else min(len(people[index]), ANSWERED - 1)
-        for index in range(prompts)
-    )
+    state = collection.state
+    counts = {
+        at: ANSWERED if account in people else min(len(people), ANSWERED - 1) for at, people in state.answers().items()
+    }
+    counts |= dict.fromkeys(state.retired, ANSWERED)
+    return bytes(counts.get(index, 0) for index in range(prompts))
 
 
 def first_prompts_cid(state: CollectionState) -> str:

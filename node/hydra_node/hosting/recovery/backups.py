@@ -26,6 +26,7 @@ from hydra_node.system import database, filesystem
 
 _OMITTED = ("chain", "former", "treasury", "run", "withdrawn", "collections", *HostService)
 _FILES_PER_REPORT = 100
+_UNPACKING = ".restoring-"
 _EXPECTED = "a file from `host backup`"
 _COMPRESSED = (".flac", ".png", ".safetensors")
 
@@ -90,7 +91,7 @@ def restore_backup(file: Path, folder: HostFolder, report: Listener) -> bool:
         HydraError: The file is no backup, or that of another network. Nothing has changed.
     """
     parent = filesystem.private_directory(folder.path.parent)
-    with filesystem.scratch_folder(".hydra-", parent) as scratch:
+    with filesystem.scratch_folder(_UNPACKING, parent) as scratch:
         unpacked = HostFolder(filesystem.private_directory(scratch / "host"))
         _unpack(file, unpacked, report)
         replacement.refuse_newer(unpacked)
@@ -103,6 +104,12 @@ def restore_backup(file: Path, folder: HostFolder, report: Listener) -> bool:
         report(Busy("merging the backup"))
         _merge(folder, unpacked, report)
         return True
+
+
+def discard_unpacked(folder: HostFolder) -> None:
+    """Delete what a restore that was killed has unpacked beside a host's folder, since no withdrawal would reach it."""
+    for scratch in folder.path.parent.glob(f"{_UNPACKING}*"):
+        filesystem.remove(scratch)
 
 
 def _unpack(file: Path, unpacked: HostFolder, report: Listener) -> None:

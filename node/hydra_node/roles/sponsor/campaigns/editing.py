@@ -52,7 +52,7 @@ def has_sentences(collection: Collection) -> bool:
 def list_sentences(collection: Collection) -> list[Sentence]:
     """Return all sentences that a collection has ever offered, by their index."""
     name, state = _column(collection).name, collection.state
-    counts = Counter(state.prompt_of(row) for upload in collection.uploads() for row in upload.rows)
+    counts = Counter({index: len(people) for index, people in state.answers().items()})
     return [Sentence(at, row[name], counts[at], at in state.retired) for at, row in enumerate(state.prompts) if row]
 
 

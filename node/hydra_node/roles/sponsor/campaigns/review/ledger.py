@@ -177,6 +177,12 @@ class ReviewLedger:
         rows = self.read("SELECT delivery FROM campaigns WHERE campaign = ?", campaign)
         return msgspec.json.decode(rows[0]["delivery"], type=Delivery) if rows else None
 
+    def forget(self, payloads: Iterable[str]) -> None:
+        """Delete what the database repeats of the content of the submissions with these CIDs."""
+        chosen = "SELECT submission FROM submissions WHERE payload IN (SELECT value FROM json_each(?))"
+        update = "UPDATE items SET corrections = NULL, groups = NULL WHERE coalesce(corrections, groups) NOT NULL"
+        self.write(f"{update} AND submission IN ({chosen})", [(msgspec.json.encode([*payloads]).decode(),)])
+
     def read(self, query: str, *values: object) -> list[sqlite3.Row]:
         """Run an SQL query with `values` for its placeholders, and return all rows."""
         with self._opened() as database:
