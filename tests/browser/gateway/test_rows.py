@@ -234,6 +234,8 @@ def test_a_posted_photo_is_labeled(host: Hosted, browser: Browser, tmp_path: Pat
     rows = submit_and_buy(page, campaign, tmp_path)
     labels = {Image.open(io.BytesIO(row["image"]["bytes"])).getpixel((0, 0)): row["label"] for row in rows}
     assert labels[0, 255, 0] == labels[0, 128, 0] != labels[255, 0, 0]
+    expect(page.locator("#submitted li", has_text="unripe").get_by_role("img")).to_be_visible(timeout=TIMEOUT_MS)
+    check_layout(page, "rows-given")
 
 
 def test_a_table_row_is_exact_and_is_withdrawn_from_another_phone(

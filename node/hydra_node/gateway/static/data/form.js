@@ -191,10 +191,11 @@ export class Form {
     showUnsent(this);
     if (!this.campaign) return;
     const [count, least, most] = [this.items.length, this.admission.min_items ?? 1, this._mostItems()];
-    at("count").textContent =
-      count < least
-        ? t("{count} added. Add {more} more to submit.", { count, more: least - count })
-        : t("{count} added. You can submit up to {most}.", { count, most });
+    // A host takes single items, and a person who has answered everything must not be asked for one more.
+    const short = isHosted
+      ? t("{count} added.", { count })
+      : t("{count} added. Add {more} more to submit.", { count, more: least - count });
+    at("count").textContent = count < least ? short : t("{count} added. You can submit up to {most}.", { count, most });
     showProgress("count-progress", count, count < least ? least : most);
     at("count-progress").hidden = !count;
     at("collect").hidden = !this.isCollecting;

@@ -141,7 +141,7 @@ async function settle(record) {
     await withdraw(upload.items);
     await records.forget(record);
   } else if (!upload) {
-    await records.giveBack(record, t("The host has lost these items. Submit them again."));
+    await records.giveBack(record, t("The host has lost some items, which this device has kept. Submit them again."));
   } else if (upload.is_final) {
     await records.forget(record);
   }
