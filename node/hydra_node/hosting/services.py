@@ -26,7 +26,7 @@ from hydra_node.devnet.services import environment_for
 from hydra_node.errors import HydraError
 from hydra_node.hosting import reach
 from hydra_node.hosting.folder import HostFolder
-from hydra_node.hosting.members import HostService
+from hydra_node.hosting.members import HostService, MemberBook
 from hydra_node.hosting.treasury import OPERATOR
 from hydra_node.p2p.identity import Identity
 from hydra_node.roles.sponsor.rounds import needs_next_campaign
@@ -81,7 +81,9 @@ async def _until_owner_has_joined(folder: HostFolder) -> None:
     while True:
         access = hosted_url.access_in(settings.saved(folder.path.parent).get("rpc", ""))
         if access is not None and access.host_key == host.host_key and host.addresses[0] in access.addresses:
-            return
+            member = MemberBook.load(folder.members_file).with_key(Identity.from_seed(access.secret).public_key)
+            if not (member and member.is_removed):  # as the owner of a host of 0.5 is, until it has joined anew
+                return
         await asyncio.sleep(CHECK_SECONDS)  # another process writes those settings
 
 

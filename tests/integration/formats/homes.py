@@ -105,7 +105,8 @@ def started(home, **options):
     owner = Client(Config.load(home=home))
     network = HostedNetwork(owner)
     try:
-        network.start(address="127.0.0.1", at_boot=False, **options)
+        status = network.start(address="127.0.0.1", at_boot=False, **options)
+        assert status.organizer_link and not status.problems
         yield Hosted(network, owner)
     finally:
         network.stop()

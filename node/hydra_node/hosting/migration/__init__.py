@@ -13,6 +13,7 @@ The chain may be replaced right afterward, so `history` reads it only once, and 
 members and settings of 0.5.
 """
 
+import logging
 import os
 from pathlib import Path
 
@@ -25,6 +26,8 @@ from hydra_node.roles.participant.own_host import MIGRATED_FILE, awaits_migratio
 from hydra_node.system import filesystem, supervisor
 
 _PENDING = "campaign-*.json"
+
+_log = logging.getLogger(__name__)
 
 
 class _ChainSummary(msgspec.Struct, frozen=True):
@@ -96,10 +99,11 @@ def _collect(folder: HostFolder, file: Path, report: Listener) -> None:
     try:
         campaign = msgspec.json.decode(filesystem.read_shared(file), type=campaigns.OldCampaign)
         problems = filling.fill_collection(folder, campaign, report)
-    except NewerFormatError:
+    except (NewerFormatError, OSError):
         raise
-    except (HydraError, msgspec.DecodeError) as error:
-        problems = [str(error)]
+    except Exception as error:  # noqa: BLE001  any member of 0.5 could open a campaign, and none may block the host
+        _log.info("%s cannot be migrated", file, exc_info=True)
+        problems = [str(error) if isinstance(error, HydraError) else repr(error)]
     if not problems:
         filesystem.remove(file)
         return

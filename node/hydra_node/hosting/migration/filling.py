@@ -28,7 +28,7 @@ from hydra_node.collection.entries import (
 from hydra_node.collection.folder import Collection
 from hydra_node.collection.state import CollectionState
 from hydra_node.datasets import items, sealed
-from hydra_node.datasets.columns import LIST_KINDS, Column
+from hydra_node.datasets.columns import LIST_KINDS, Column, check_columns
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.errors import HydraError
@@ -102,9 +102,12 @@ def fill_collection(folder: HostFolder, campaign: OldCampaign, report: Listener)
 
 def _read_policy(blocks: OldBlocks, cid: str) -> _Policy:
     try:
-        return msgspec.json.decode(blocks.cat(Cid.parse(cid), MAX_POLICY_BYTES), type=_Policy)
+        policy = msgspec.json.decode(blocks.cat(Cid.parse(cid), MAX_POLICY_BYTES), type=_Policy)
+        check_columns(policy.columns)
+        items.max_bytes(policy.columns)
     except (HydraError, msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise HydraError(f"its description cannot be read ({error})") from error
+    return policy
 
 
 def _terms(campaign: OldCampaign, policy: _Policy) -> Terms:
