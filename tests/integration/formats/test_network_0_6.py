@@ -1,6 +1,7 @@
 """A home and a backup that 0.6.0 has written open whole, and their network goes on."""
 
 import asyncio
+import dataclasses
 import json
 import shutil
 
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 
 from harness.scripted_person import ScriptedPerson, encode_upload
 from hydra_node import Client, Config, HydraError
+from hydra_node.chain.bindings.events import CampaignOpened, JobOpened
 from hydra_node.hosting import migration, upkeep
 from hydra_node.hosting.migration import campaigns, filling, history, old_files
 from hydra_node.ipfs.ipld.cid import Cid
@@ -112,6 +114,14 @@ def test_an_unreadable_campaign_is_named_and_is_tried_again_without_its_chain(wr
         file.write_bytes(content)
     assert migrate(folder) == []
     check_data(Client(Config(home=home)), written)
+
+
+def test_a_campaign_that_no_validator_has_accepted_yet_is_open(folder):
+    past = history.read_history(folder, print)
+    opening = dataclasses.replace(past, events=[*past.find(JobOpened), *past.find(CampaignOpened)])
+    assert [(each.is_closed, each.items_wanted) for each in campaigns.find_campaigns(folder, opening)] == [
+        (False, 100)
+    ] * 2
 
 
 def test_withdrawing_erases_a_members_own_items_and_no_other_file_that_it_names(folder):

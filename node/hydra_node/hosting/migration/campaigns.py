@@ -96,18 +96,18 @@ def find_campaigns(folder: HostFolder, past: OldHistory) -> Iterator[OldCampaign
     standing = {each.payload for found in uploads.values() for each in found if not each.withdrawn_at}
     heir = folder.owner_account() if host_files.is_of_0_5(folder) else ""
     for number, offered in terms.items():
-        job = jobs[number]
-        is_closed = bool(job.ended_at or job.canceled_at or 0 < job.work_end <= past.now)
+        opened, job = openings[number], jobs.get(number)  # there is no update before a validator has accepted it
+        is_closed = bool(job and (job.ended_at or job.canceled_at or 0 < job.work_end <= past.now))
         if uploads[number] or not is_closed:
             yield OldCampaign(
                 number=number,
                 network=past.network,
-                sponsor=heir or job.sponsor,
-                policy=openings[number].terms.spec_cid,
+                sponsor=heir or opened.sponsor,
+                policy=opened.terms.spec_cid,
                 scores=results.get(number, ""),
                 price_wei=offered.price,
-                items_wanted=(job.reward - job.validator_fee) // offered.price,
-                seconds=job.duration,
+                items_wanted=(opened.terms.reward - opened.terms.validator_fee) // offered.price,
+                seconds=opened.terms.duration,
                 is_invited_only=offered.invited_only,
                 is_closed=is_closed,
                 uploads=tuple(uploads[number]),
