@@ -3,13 +3,18 @@
 import { request, send } from "./api.js";
 import { at, buttonBar, h, hint, inlineRow, paragraph, show, table, update } from "./dom.js";
 import { capitalized, count } from "./format.js";
-import { button, notes, showFormTask, startOnSubmit } from "./tasks.js";
+import { button, showFormTask, startOnSubmit } from "./tasks.js";
 
 const SEARCH_DELAY_MS = 250;
+const COUNT_INTERVAL_MS = 10_000;
 const form = at("sentences");
 
-/** What the panel shows: the collection's `number`, the `start` of its page, and the index that is `edited`. */
-let shown = { number: 0, start: 0, edited: -1, version: "" };
+/**
+ * Return the panel's first state for a collection. `start` is that of its page, and `edited` a sentence's index. The list
+ * was loaded when the collection had so many `changes` and `items`. `request` identifies the addition to report.
+ */
+const opened = (number) => ({ number, start: 0, edited: -1, changes: 0, items: 0, loadedAt: 0, request: "" });
+let shown = opened(0);
 let latest;
 let loading = new AbortController();
 let isAdding = false;
@@ -58,7 +63,7 @@ function editor({ index, text, recordings }) {
   const those = recordings === 1 ? "the recording that was" : `the ${count(recordings)} recordings that were`;
   const save = () => {
     const fields = { action: "correct", index, text: field.value, apply_to_recordings: box.checked };
-    return change(fields, "Corrected. People now get the new wording, and the old one is retired.");
+    return change(fields, "Corrected. The old wording is retired, and earlier recordings are still counted there.");
   };
   return [
     field,
@@ -122,7 +127,7 @@ export function showSentences(page, task) {
   at("job-sentences").hidden = !page.sentence_changes;
   if (!page.sentence_changes) return;
   if (page.number !== shown.number) {
-    shown = { number: page.number, start: 0, edited: -1, version: "" };
+    shown = opened(page.number);
     isAdding = false;
     at("sentence-search").value = "";
     at("sentence-retired").checked = false;
@@ -130,18 +135,29 @@ export function showSentences(page, task) {
     for (const id of ["sentence-counts", "sentence-report"]) show(id);
     update("sentence-list", null, () => hint("Loading …"));
   }
-  const version = `${page.sentence_changes} ${page.items}`;
-  // New counts wait while a correction is being typed, which drawing would erase.
-  if (version !== shown.version && shown.edited < 0) {
-    shown.version = version;
+  // New counts wait while a correction is being typed, which drawing would erase. Counting a long list is slow, too.
+  const isCountDue = page.items !== shown.items && performance.now() > shown.loadedAt + COUNT_INTERVAL_MS;
+  if ((page.sentence_changes !== shown.changes || isCountDue) && shown.edited < 0) {
+    Object.assign(shown, { changes: page.sentence_changes, items: page.items, loadedAt: performance.now() });
     load();
   }
+  showAddition(page.number, task);
+}
+
+/** Show how the `task` that adds sentences is going, unless it has ended before this page was opened. */
+function showAddition(number, task) {
   if (task?.state === "done" && isAdding) form.reset();
   isAdding = task?.state === "running";
-  showFormTask(form, `sentences-${page.number}`, task);
-  const added = task?.state === "done" && task.result.added;
-  update("sentences-added", task, () => [
-    added !== false && paragraph(`${count(added)} new ${added === 1 ? "sentence was" : "sentences were"} added.`),
-    added !== false && notes("sentences", task),
-  ]);
+  if (isAdding) shown.request = task.action.request_id;
+  const watched = task?.action.request_id === shown.request ? task : undefined;
+  showFormTask(form, `sentences-${number}`, watched);
+  update("sentences-added", watched, () => {
+    if (watched?.state !== "done") return null;
+    const { added } = watched.result;
+    const omissions = watched.notes.filter((text) => /^left out|warning/i.test(text));
+    return [
+      paragraph(`${count(added)} new ${added === 1 ? "sentence was" : "sentences were"} added.`),
+      omissions.map((text) => h("p", { class: "warning" }, capitalized(text))),
+    ];
+  });
 }
