@@ -71,6 +71,14 @@ def review_and_repeat(config: Config, request: CampaignRequest) -> None:
 
     assert sponsor.create_campaign(request).number == 1
 
+    # The sponsor's collection has the accepted items and each later decision, and needs neither a chain nor a node.
+    review.drop(1, [review.items(1, state="kept")[0].index])
+    [table] = config.home.glob("bought/*/collections/1/metadata.csv")
+    assert len(table.read_text(encoding="utf-8").splitlines()) == 1 + submission.kept + submission.flagged
+    offline = Client(replace(config, wallet="lost", data_dir=config.home / "empty node"))
+    count = offline.dataset("campaign:1").export(config.home / "offline.parquet")
+    assert count == REFERENCE_ITEMS + submission.kept + submission.flagged - 1
+
 
 async def test_the_dataset_follows_the_review(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     def config_of(name: str) -> Config:

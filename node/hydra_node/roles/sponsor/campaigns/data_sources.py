@@ -3,6 +3,7 @@
 import asyncio
 import re
 import sqlite3
+from functools import partial
 from os import PathLike
 from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
@@ -10,15 +11,18 @@ from typing import Any, Protocol, runtime_checkable
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import current_phase, wait_for
 from hydra_node.chain.enums import Kind
+from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.chain.wallet.keystore import WalletNotFoundError
 from hydra_node.datasets.importing import dataset_cid
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.roles.participant.datasets import current_dataset
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.participant.own_host import is_own_host_down, readable_collections, require_migrated
+from hydra_node.roles.sponsor.campaigns.archive import find_archived
 from hydra_node.roles.sponsor.campaigns.follow import resume, snapshot
 from hydra_node.roles.sponsor.campaigns.snapshots import CampaignFailedError, read_collection
 from hydra_node.roles.sponsor.rounds import current_campaign
-from hydra_node.session.session import Session
+from hydra_node.session.session import NoNetworkError, Session
 
 
 @runtime_checkable
@@ -89,7 +93,7 @@ def look_up(session: Session, source: Source) -> str:
     require_migrated(collections)
     collection = collections and collections.get(number)
     if not collection:
-        return _ask_network(session, number)
+        return _ask_network_or_archive(session, number)
     if session.has_network and not is_own_host_down(session):
         try:
             session.signer.history.refresh()
@@ -100,6 +104,17 @@ def look_up(session: Session, source: Source) -> str:
         except (HydraError, sqlite3.DatabaseError) as error:
             session.note(f"WARNING: going on with what {collection.path} holds, because: {error}")
     return str(session.run(lambda report: read_collection(session, report, collection)))
+
+
+def _ask_network_or_archive(session: Session, number: int) -> str:
+    try:
+        return _ask_network(session, number)
+    except (RpcUnavailableError, NoNetworkError, WalletNotFoundError) as error:
+        collection = find_archived(session, number)
+        if collection is None:
+            raise
+        session.note(f"WARNING: going on with what {collection.path} holds, because: {error.what}")
+    return str(session.run(partial(read_collection, session, collection=collection)))
 
 
 def _ask_network(session: Session, number: int, patience: float | None = None) -> str:

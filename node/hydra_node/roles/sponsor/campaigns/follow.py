@@ -29,6 +29,7 @@ from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.participant.own_host import own_collections
 from hydra_node.roles.participant.withdrawals import find_withdrawn, manifest_without, network_name
 from hydra_node.roles.sponsor import rounds
+from hydra_node.roles.sponsor.campaigns.archive import archive
 from hydra_node.roles.sponsor.campaigns.review import indexing, intake, recording
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.exchange import exchange_votes
@@ -249,6 +250,8 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
     await Screening(delivery, ledger, config.moderation, report).run()
     if collection and delivery.has_texts:
         await asyncio.to_thread(recording.record_news, ledger, collection)
+    if result and ledger.bought and client.sender and client.address == delivery.sponsor:
+        await asyncio.to_thread(archive, client, host.ipfs, ledger, delivery, policy)
     return _Received(policy, delivery, ledger, stored, scores)
 
 

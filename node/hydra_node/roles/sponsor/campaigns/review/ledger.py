@@ -54,6 +54,8 @@ from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.system.database import open_database, transaction
 from hydra_node.system.filesystem import private_directory
 
+BOUGHT_FOLDER = "bought"
+"""The folder of a Hydra home with the collections that it has bought on public chains, by the network's name."""
 AGREEING_VOTES = 2
 """How many listeners must agree in order to confirm or to drop a clip."""
 UNDECIDED = f"clip NOT NULL AND advice = '' AND decision IS NULL AND max(votes_for, votes_against) < {AGREEING_VOTES}"
@@ -147,15 +149,19 @@ class ReviewLedger:
     Attributes:
         path: The database's file.
         collections: The network's collections, if this machine is its host.
+        bought: On a public chain, those of the ended campaigns that this home has sponsored.
     """
 
     path: Path
     collections: Collections | None = None
+    bought: Collections | None = None
 
     @classmethod
     def of(cls, home: Path, client: ChainClient) -> Self:
         """Return the review database for the network of `client`, which all wallets in Hydra's `home` share."""
-        return cls(home / "reviews" / f"{network_name(client)}.sqlite", own_collections(home, client.rpc.host_key))
+        network, host_key = network_name(client), client.rpc.host_key
+        bought = Collections(home / BOUGHT_FOLDER / network) if host_key is None else None
+        return cls(home / "reviews" / f"{network}.sqlite", own_collections(home, host_key), bought)
 
     def collection(self, campaign: int) -> Collection | None:
         """Return the collection of a campaign, if this machine is the host that has one."""

@@ -65,11 +65,12 @@ def record_change(
 ) -> None:
     """Record the `decisions` or `votes` that the open transaction of `database` has changed for these submissions.
 
-    A submission without a collection, as on a public chain, is skipped.
+    A submission that no collection has is skipped.
     """
+    collections = ledger.collections or ledger.bought
     for submission in submissions:
         row = database.execute("SELECT * FROM submissions WHERE submission = ?", (submission,)).fetchone()
-        if collection := ledger.collection(row["campaign"]):
+        if collection := collections and collections.get(row["campaign"]):
             _record(collection, [row], lambda row, upload: [describe(database, row, upload)])
 
 
