@@ -60,7 +60,7 @@ class HostedCollection:
         """Return the collection's title, size and state."""
         collection = self._collection
         state, uploads = collection.state, collection.uploads()
-        set_aside = [(each, each.withdrawn) for each in uploads if each.withdrawn and collection.undo_until(each)]
+        set_aside = [(each, each.withdrawn) for each in uploads if each.withdrawn and collection.is_set_aside(each)]
         return CollectionSummary(
             number=self.number,
             title=collection.terms.title,

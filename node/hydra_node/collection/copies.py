@@ -2,8 +2,7 @@
 
 import contextlib
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator, Sequence
-from pathlib import Path
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -20,32 +19,39 @@ from hydra_node.collection.entries import (
 )
 from hydra_node.collection.folder import TABLE_FILE, Collection
 from hydra_node.collection.record import NAMES, RecordFiles
-from hydra_node.collection.state import CollectionState
+from hydra_node.collection.state import CollectionState, Upload
 from hydra_node.datasets.columns import Column
 from hydra_node.system import filesystem
 
 
-def contents(collection: Collection) -> Iterator[tuple[str, bytes]]:
+def contents(collection: Collection, on_damage: Callable[[str], None]) -> Iterator[tuple[str, bytes]]:
     """Yield the path and the bytes of each file of a copy of a collection, which has nothing withdrawn before it began.
 
-    People can go on meanwhile. The copy has all that had arrived at its beginning, apart from files that are lost.
+    People can go on meanwhile. The copy has all that had arrived at its beginning, apart from files that are missing or
+    damaged. `on_damage` is called with the path of each of those.
     """
     collection.finish_withdrawals()
     texts: dict[str, bytes] = {}
-    names: list[str] = []
+    rows: list[tuple[Sequence[Column], StoredRow]] = []
 
     def snapshot(state: CollectionState) -> tuple[()]:
         for name in (*NAMES, TABLE_FILE):
             with contextlib.suppress(FileNotFoundError):
                 texts[name] = filesystem.read_shared(collection.path / name)
-        names.extend(name for columns, row in _rows(collection, state) for name in files.paths_in(columns, [row]))
+        rows.extend(_rows(collection, state))
         return ()
 
     collection.record(snapshot)
     yield from texts.items()
-    for name in dict.fromkeys(names):
-        with contextlib.suppress(FileNotFoundError):  # withdrawn meanwhile, or lost, which reading the copy names
-            yield name, filesystem.read_shared(collection.path / name)
+    copied = set[str]()
+    for columns, row in rows:
+        names = [each for each in files.paths_in(columns, [row]) if each not in copied]
+        copied.update(names)
+        if names and files.is_intact(collection.path, columns, row):
+            with contextlib.suppress(FileNotFoundError):  # it has just been withdrawn
+                yield from [(name, filesystem.read_shared(collection.path / name)) for name in names]
+        elif names and (columns, row) in _rows(collection, collection.state):  # and not merely withdrawn meanwhile
+            on_damage(", ".join(str(collection.path / name) for name in names))
 
 
 def merge(collection: Collection, copy: Collection) -> None:
@@ -54,29 +60,64 @@ def merge(collection: Collection, copy: Collection) -> None:
     Where the two have gone different ways, the collection's own decision holds. What either knows to be withdrawn is
     withdrawn. Safe to repeat.
     """
-    theirs = RecordFiles(copy.path).read()[0]
 
     def missing(state: CollectionState) -> list[Entry]:
-        numbers = _own_numbers(state, copy)
-        gone = {number for number, each in state.uploads.items() if each.withdrawn}
-        renumbered = [
-            replace(each, upload=numbers[each.upload]) if isinstance(each, AboutUpload) else each
-            for each in theirs
-            if not isinstance(each, AboutUpload) or each.upload in numbers
-        ]
         own = RecordFiles(collection.path).read()[0]
-        entries = [each for each in _continuations(own, renumbered) if getattr(each, "upload", 0) not in gone]
+        entries = _missing_entries(own, state, copy)
         merged = CollectionState()
         for entry in (*own, *entries):
             merged.apply(entry)
         for columns, row in _rows(collection, merged):  # first, so that the record never names a file that is missing
-            if not _is_intact(collection.path, columns, row) and _is_intact(copy.path, columns, row):
+            if not files.is_intact(collection.path, columns, row) and files.is_intact(copy.path, columns, row):
                 names = files.paths_in(columns, [row])
                 files.write(collection.path, {name: filesystem.read_shared(copy.path / name) for name in names})
         return entries
 
     collection.record(missing, is_atomic=True)
     collection.finish_withdrawals()
+    withdrawn = _withdrawals([*collection.uploads(), *copy.uploads()])  # an item may be under another upload there
+    for upload in collection.uploads():
+        if gone := [
+            at for at, item in enumerate(_items_of(upload)) if withdrawn.get(item, -1) >= upload.received.undos
+        ]:
+            collection.withdraw_items(upload.number, gone)
+
+
+def _missing_entries(own: Sequence[Entry], state: CollectionState, copy: Collection) -> list[Entry]:
+    """Return the entries of a copy that follow on a collection's `own`, which add up to `state`."""
+    numbers, uploads = _own_numbers(state, copy), list(state.uploads.values())
+    replaced = {numbers[each.number] for each in copy.uploads() if each.withdrawn}
+    present = {item for each in uploads if each.number not in replaced for item in _items_of(each)}
+    withdrawn, parts = _withdrawals(uploads), []
+    for upload in (each for each in copy.uploads() if numbers[each.number] not in state.uploads):
+        # The same items may be here under another upload, if both sides have withdrawn a part of theirs.
+        found = enumerate(_items_of(upload))
+        new = [at for at, item in found if item not in present and withdrawn.get(item, -1) < upload.received.undos]
+        if len(new) < len(upload.rows):
+            number = numbers.pop(upload.number)
+            parts += copy.part_of(upload, new, number) if new else []
+    renumbered = [
+        replace(each, upload=numbers[each.upload]) if isinstance(each, AboutUpload) else each
+        for each in RecordFiles(copy.path).read()[0]
+        if not isinstance(each, AboutUpload) or each.upload in numbers
+    ]
+    gone = {each.number for each in uploads if each.withdrawn}
+    return [*(each for each in _continuations(own, renumbered) if getattr(each, "upload", 0) not in gone), *parts]
+
+
+def _items_of(upload: Upload) -> list[Hashable]:
+    """Return what identifies each item that an upload still has."""
+    return [(upload.received.contributor, origin) for origin in upload.origins[: len(upload.rows)]]
+
+
+def _withdrawals(uploads: Iterable[Upload]) -> dict[Hashable, int]:
+    """Return for each item that was ever withdrawn how often it had been brought back before its latest withdrawal."""
+    return {
+        (upload.received.contributor, origin): upload.received.undos
+        for upload in sorted(uploads, key=lambda each: each.received.undos)
+        for index, origin in enumerate(upload.origins)
+        if upload.withdrawn and index not in upload.withdrawn.stayed
+    }
 
 
 def _own_numbers(state: CollectionState, copy: Collection) -> dict[int, int]:
@@ -115,14 +156,6 @@ def _subject(entry: Entry) -> Hashable:
 
 def _rows(collection: Collection, state: CollectionState) -> Iterator[tuple[Sequence[Column], StoredRow]]:
     columns, prompted = collection.terms.columns, collection.prompt_columns
-    yield from ((columns, row) for upload in state.uploads.values() for row in upload.rows)
+    yield from ((columns, row) for upload in list(state.uploads.values()) for row in upload.rows)
     yield from ((columns, row) for row in (state.examples.rows if state.examples else ()))
     yield from ((prompted, row) for row in state.prompts)
-
-
-def _is_intact(folder: Path, columns: Sequence[Column], row: StoredRow) -> bool:
-    try:
-        files.to_item(folder, columns, row)
-    except files.DamagedFileError:
-        return False
-    return True

@@ -134,6 +134,9 @@ class Arrived(AboutUpload, frozen=True, kw_only=True):
         commitment: The hash under which the upload is announced on the chain, in hexadecimal.
         items: The number of items.
         time: When it arrived, in Unix seconds.
+        origins: If its items are from an earlier upload that was withdrawn in part or brought back: for each, the first
+            commitment of the upload with which it arrived, and its index there.
+        undos: How often a withdrawal of its items has been undone.
     """
 
     contributor: str
@@ -141,6 +144,8 @@ class Arrived(AboutUpload, frozen=True, kw_only=True):
     commitment: str
     items: int
     time: int
+    origins: tuple[tuple[str, int], ...] = ()
+    undos: int = 0
 
 
 class Submitted(AboutUpload, frozen=True, kw_only=True):

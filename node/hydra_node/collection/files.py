@@ -7,6 +7,7 @@ whether the file is still intact.
 
 import hashlib
 import io
+import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,7 @@ from hydra_node.system import extras, filesystem
 
 FOLDER = "files"
 _SUFFIXES = {"audio": ".flac", "image": ".png", "array": ".npy"}
+_PATH = re.compile(rf"{FOLDER}/[0-9a-f]{{2}}/[0-9a-f]{{64}}\.(flac|png|npy)")
 
 
 class DamagedFileError(HydraError):
@@ -63,9 +65,25 @@ def to_item(folder: Path, columns: Sequence[Column], row: StoredRow) -> items.It
 
 
 def paths_in(columns: Sequence[Column], rows: Sequence[StoredRow]) -> Iterator[str]:
-    """Yield the paths of the files of some rows, within their collection."""
+    """Yield the paths of the files of some rows, within their collection.
+
+    A record may come from somebody else's backup, so any other path in a row is ignored.
+    """
     for row in filter(None, rows):
-        yield from filter(None, (row[column.name] for column in columns if column.kind in _SUFFIXES))
+        yield from filter(_is_own_path, (row[column.name] for column in columns if column.kind in _SUFFIXES))
+
+
+def is_intact(folder: Path, columns: Sequence[Column], row: StoredRow) -> bool:
+    """Return whether the files of a row in the collection `folder` hold what they were named for."""
+    try:
+        to_item(folder, columns, row)
+    except DamagedFileError:
+        return False
+    return True
+
+
+def _is_own_path(value: object) -> bool:
+    return isinstance(value, str) and _PATH.fullmatch(value) is not None
 
 
 def _name_of(column: Column, cell: bytes) -> str:
@@ -78,7 +96,9 @@ def _read_cell(folder: Path, column: Column, value: Any) -> bytes | None:
         return None
     if column.kind not in _SUFFIXES:
         return cells.encode(column, value)
-    damaged = DamagedFileError(f"{folder / value} is missing or damaged", remedy="copy it from a backup")
+    damaged = DamagedFileError(f"{folder / str(value)} is missing or damaged", remedy="restore a backup that has it")
+    if not _is_own_path(value):
+        raise damaged
     try:
         cell = cells.encode(column, _decode(column, filesystem.read_shared(folder / value)))
     except (OSError, ValueError, EOFError, InvalidDataError) as error:

@@ -24,10 +24,12 @@ from msgspec.structs import replace
 from hydra_node.collection import files
 from hydra_node.collection.entries import (
     Arrived,
+    Assessed,
     Closed,
     Decided,
     Entry,
     Examples,
+    ItemFindings,
     Items,
     PromptsChanged,
     StoredRow,
@@ -46,6 +48,8 @@ from hydra_node.system import filesystem
 
 SET_ASIDE_SECONDS = 7 * 86_400
 """How long a withdrawn upload is kept outside its collection, so that a stolen link cannot destroy anything at once."""
+MAX_UNDOS = 3
+"""How often an item can be brought back. Each time takes room in a campaign, and makes the host erase again."""
 LOCK_FILE = "lock"
 TABLE_FILE = "metadata.csv"
 _UPLOAD_FILE = "upload.json"
@@ -234,16 +238,19 @@ class Collection:
             if not indices or not set(indices) <= set(range(len(upload.rows))):
                 raise HydraError("the submission has no such item", remedy="reload the page")
             stayed = tuple(each for each in range(len(upload.rows)) if each not in indices)
-            rest = self._part(upload, stayed) if stayed else []
+            rest = self.part_of(self._with_final_pay(upload), stayed, max(self.state.uploads) + 1) if stayed else []
             self._append([*rest, self._put_aside(upload, stayed)], is_atomic=True)
             self._finish_withdrawals()
             return self.uploads()[-1] if stayed else None
 
+    def is_set_aside(self, upload: Upload) -> bool:
+        """Return whether the items of a withdrawn upload are neither erased yet nor brought back."""
+        return (self._set_aside / str(upload.number) / _UPLOAD_FILE).exists()
+
     def undo_until(self, upload: Upload) -> int:
         """Return the Unix time until which the withdrawal of an upload can be undone, or 0 if it cannot."""
-        is_kept = (self._set_aside / str(upload.number) / _UPLOAD_FILE).exists()
-        until = upload.withdrawn.time + SET_ASIDE_SECONDS if upload.withdrawn and is_kept else 0
-        return until if time.time() < until else 0
+        until = upload.withdrawn.time + SET_ASIDE_SECONDS if upload.withdrawn and self.is_set_aside(upload) else 0
+        return until if time.time() < until and upload.received.undos < MAX_UNDOS else 0
 
     def withdrawn_rows(self, upload: Upload) -> list[StoredRow]:
         """Return the rows that undoing the withdrawal of an upload would bring back, which may be none."""
@@ -273,13 +280,18 @@ class Collection:
                 # An equal upload that was withdrawn later has taken the file into its own folder.
                 if source := next(self._set_aside.glob(f"*/{Path(name).name}"), None):
                     files.write(self.path, {name: filesystem.read_shared(source)})
-            entries = self._part(upload, indices)
+            entries = self.part_of(upload, indices, max(self.state.uploads) + 1, undos=1)
             [arrived] = (each for each in entries if isinstance(each, Arrived))
             same = self.state.with_payload(arrived.payload)  # given again, or brought back just before a crash
             known = [each for each in same if each.received.contributor == arrived.contributor]
             self._append([] if known else entries, is_atomic=True)
             filesystem.remove(folder / _UPLOAD_FILE)
             return known[0] if known else self.uploads()[-1]
+
+    def part_of(self, upload: Upload, indices: Sequence[int], number: int, undos: int = 0) -> list[Entry]:
+        """Return the entries of an upload with this `number`, which has some items of `upload`, and no campaign yet."""
+        payload = unixfs.cid_of(items.pack(self.read_intact([upload.rows[each] for each in indices])))
+        return upload.part(indices, number, str(payload), secrets.token_hex(32), upload.received.undos + undos)
 
     def erase_withdrawn(self) -> None:
         """Erase at once all that was set aside, so that no withdrawal can be undone any more."""
@@ -314,14 +326,16 @@ class Collection:
     def _put_aside(self, upload: Upload, stayed: tuple[int, ...]) -> UploadWithdrawn:
         """Save what undoing an upload's withdrawal needs, and return the entry that withdraws it."""
         folder = filesystem.private_directory(self._set_aside / str(upload.number))
-        filesystem.write_private(folder / _UPLOAD_FILE, msgspec.json.encode(upload))
+        filesystem.write_private(folder / _UPLOAD_FILE, msgspec.json.encode(self._with_final_pay(upload)))
         return UploadWithdrawn(upload=upload.number, time=int(time.time()), stayed=stayed)
 
-    def _part(self, upload: Upload, indices: Sequence[int]) -> list[Entry]:
-        """Return the entries of the next upload, which has some items of `upload`, and no campaign yet."""
-        payload = unixfs.cid_of(items.pack(self.read_intact([upload.rows[each] for each in indices])))
-        fields = {"payload": str(payload), "commitment": secrets.token_hex(32), "items": len(indices)}
-        return upload.part(indices, replace(upload.received, upload=max(self.state.uploads) + 1, **fields))
+    def _with_final_pay(self, upload: Upload) -> Upload:
+        """Mark an upload as paid if its campaign has closed, which then pays for it even if it is withdrawn."""
+        state = self.state
+        if not upload.submitted or not (state.is_closed or upload.submitted.submission >> 32 != state.campaigns[-1]):
+            return upload
+        found = upload.assessed or Assessed(upload=upload.number, items=(ItemFindings(),) * len(upload.rows))
+        return replace(upload, assessed=replace(found, paid_wei=found.paid_wei or "0"))
 
     def _finish_withdrawals(self) -> None:
         """Move the files of withdrawn uploads out, and then erase their texts from the record. Safe to repeat."""

@@ -34,10 +34,12 @@ class Upload(Struct, frozen=True):
 
     Attributes:
         rows: The items. There are none once the upload is withdrawn.
+        first_commitment: The hash under which it was first announced, in hexadecimal.
     """
 
     received: Arrived
     rows: tuple[StoredRow, ...]
+    first_commitment: str
     submitted: Submitted | None = None
     assessed: Assessed | None = None
     decided: Decided | None = None
@@ -58,13 +60,20 @@ class Upload(Struct, frozen=True):
         """Whether the upload has yet to reach a campaign, which would score and pay for it."""
         return not (self.submitted or self.withdrawn or (self.assessed and self.assessed.paid_wei))
 
+    @property
+    def origins(self) -> tuple[tuple[str, int], ...]:
+        """What identifies each item, whichever upload it has moved to since its arrival; see `Arrived.origins`."""
+        return self.received.origins or tuple((self.first_commitment, each) for each in range(self.received.items))
+
     def awaits_result(self, running: Collection[int]) -> bool:
         """Return whether one of the `running` campaigns of its collection, given by ID, may still score the upload."""
         return self.submitted.submission >> 32 in running if self.submitted else bool(running) and self.needs_campaign
 
-    def part(self, indices: Sequence[int], arrived: Arrived) -> list[Entry]:
+    def part(self, indices: Sequence[int], number: int, payload: str, commitment: str, undos: int) -> list[Entry]:
         """Return the entries of a new upload that has some of this one's items, and all that is known about those."""
-        number, places = arrived.upload, {old: new for new, old in enumerate(indices)}
+        places, origins = {old: new for new, old in enumerate(indices)}, tuple(self.origins[each] for each in indices)
+        changes = {"payload": payload, "commitment": commitment, "origins": origins, "undos": undos}
+        arrived = replace(self.received, upload=number, items=len(indices), **changes)
         entries: list[Entry] = [Items(upload=number, rows=tuple(self.rows[each] for each in indices)), arrived]
         if found := self.assessed:
             kept = tuple(found.items[each] for each in indices)
@@ -204,7 +213,7 @@ class CollectionState:
         if earlier := self.uploads.get(entry.upload):  # it is announced again, to a campaign that can take it
             self.uploads[entry.upload] = replace(earlier, received=entry, submitted=None)
         else:
-            self.uploads[entry.upload] = Upload(entry, content.rows if content else ())
+            self.uploads[entry.upload] = Upload(entry, content.rows if content else (), entry.commitment)
             for key in self._answered_by(self.uploads[entry.upload]):
                 self._answers[key] = (*self._answers.get(key, ()), entry.contributor)
         if entry.upload not in (same := self._by_payload.get(entry.payload, ())):

@@ -496,7 +496,7 @@ class HostedNetwork:
         was_running = supervisor.stop(self._folder.record_file)
         try:
             is_merged = restore_backup(file, self._folder, self._session.report)
-        except HydraError:
+        except (HydraError, OSError):
             if was_running:
                 self._start_process()
             raise
@@ -512,12 +512,13 @@ class HostedNetwork:
         folder, home = self._folder, self._session.config.home
         if not folder.exists():
             return
+        if new_chain:
+            self._session.confirm("Replace the network's chain? Running jobs end, and everything else stays.")
         running = supervisor.find(folder.record_file, str)
         if new_chain or not running or running.details or awaits_migration(folder.path):
             supervisor.stop(folder.record_file)
             migration.migrate(folder, self._session.report)
         if new_chain:
-            self._session.confirm("Replace the network's chain? Running jobs end, and everything else stays.")
             prepare_chain(folder, ON_REQUEST)
         label = hosted_url.label_of(folder.identity().public_key)  # other networks' files are not the host's business
         files = [each for top in ("accounts", "reviews") for each in (home / top).rglob(f"{label}*.sqlite")]

@@ -5,13 +5,15 @@ import time
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from hydra_node.collection import copies
-from hydra_node.collection.entries import Assessed, ClipVote, Decided, Decision, ItemFindings, Voted
-from hydra_node.collection.folder import SET_ASIDE_SECONDS, CollectionClosedError, Collections
+from hydra_node.collection.entries import Assessed, ClipVote, Decided, Decision, ItemFindings, Items, Submitted, Voted
+from hydra_node.collection.folder import MAX_UNDOS, SET_ASIDE_SECONDS, CollectionClosedError, Collections
 from hydra_node.datasets.campaign_manifest import Correction
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
+from hydra_node.gateway.people.room import count_given
 from hydra_node.roles.sponsor.campaigns import editing
 from tests.support.collections import contents, create, give, give_all, holds, offer, recording, want
 
@@ -21,8 +23,8 @@ def collection(tmp_path):
     return create(tmp_path / "host", prompted=("text",))
 
 
-def copy_of(collection, folder):
-    for name, data in copies.contents(collection):
+def copy_of(collection, folder, on_damage=pytest.fail):
+    for name, data in copies.contents(collection, on_damage):
         (folder / "collections/1" / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / "collections/1" / name).write_bytes(data)
     return Collections(folder).get(1)
@@ -145,3 +147,68 @@ def test_a_newer_copy_adds_its_uploads_decisions_sentences_and_withdrawals(colle
         verdicts = [each.decided and each.decided.items[0].verdict for each in collection.uploads()]
         assert verdicts == ["keep", None, None, "cut_off"] and offered(collection) == ["one", "two"]
         assert not holds(collection.path, "withdrawn there")
+
+
+@pytest.mark.parametrize(("withdrawn_here", "left"), [([0, 1, 2], ""), ([0], "bc"), ([1], "c"), ([], "bc")])
+def test_items_are_recognized_when_both_sides_have_withdrawn_a_part(collection, tmp_path, withdrawn_here, left):
+    give_all(collection, "abc")
+    shutil.copytree(tmp_path / "host", tmp_path / "there")
+    there = Collections(tmp_path / "there").get(1)
+    there.withdraw_items(1, [0])
+    if withdrawn_here:
+        collection.withdraw_items(1, withdrawn_here)
+    for _ in range(2):
+        copies.merge(collection, there)
+        assert contents(collection) == list(map(recording, left))
+
+
+def test_an_older_copy_does_not_repeat_a_withdrawal_that_was_undone(collection, tmp_path):
+    give(collection, "a")
+    collection.withdraw([1])
+    copy = copy_of(collection, tmp_path / "copy")
+    collection.undo_withdrawal(1)
+    copies.merge(collection, copy)
+    assert contents(collection) == [recording("a")]
+
+
+def test_an_item_is_brought_back_only_a_few_times_and_counts_once(collection):
+    upload, _ = give(collection, "a")
+    for _ in range(MAX_UNDOS):
+        collection.withdraw([upload.number])
+        upload = collection.undo_withdrawal(upload.number)
+    collection.withdraw([upload.number])
+    with pytest.raises(HydraError, match="no longer be undone"):
+        collection.undo_withdrawal(upload.number)
+    assert count_given(collection.uploads(), "ada") == 1
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_what_a_closed_campaign_pays_for_goes_to_no_other(collection, is_closed):
+    give_all(collection, "ab")
+    collection.record(lambda _: [Submitted(upload=1, submission=1 << 32 | 1)])
+    if is_closed:
+        collection.close()
+    rest = collection.withdraw_items(1, [0])
+    assert rest.needs_campaign == collection.undo_withdrawal(1).needs_campaign == (not is_closed)
+
+
+def test_a_copy_names_the_files_that_it_lacks(collection, tmp_path):
+    uploads = [give(collection, text)[0] for text in "abc"]
+    damaged, missing = (collection.path / each.rows[0]["audio"] for each in uploads[:2])
+    damaged.write_bytes(damaged.read_bytes()[:200])
+    missing.unlink()
+    named = []
+    copy = copy_of(collection, tmp_path / "copy", named.append)
+    assert named == [str(damaged), str(missing)] and len(list(copy.path.rglob("*.flac"))) == 1
+
+
+@pytest.mark.parametrize("is_absolute", [True, False])
+def test_a_record_from_a_stranger_reaches_no_file_outside_its_collection(collection, tmp_path, is_absolute):
+    (secret := tmp_path / "secret.flac").write_text("private")
+    arrived = give(collection, "a")[0].received
+    row = {"audio": str(secret) if is_absolute else "../../../secret.flac", "text": "b"}
+    collection.record(lambda _: [Items(upload=2, rows=(row,)), replace(arrived, upload=2, commitment="02")])
+    assert not holds(copy_of(collection, tmp_path / "copy").path, "private")
+    collection.withdraw([2])
+    collection.erase_withdrawn()
+    assert secret.read_text() == "private"

@@ -39,7 +39,7 @@ def count_kept(uploads: Iterable[Upload], left_out: Mapping[str, int]) -> Counte
 def count_given(uploads: Iterable[Upload], account: str) -> int:
     """Count all items that an account has ever given, including the withdrawn ones."""
     own = (each for each in uploads if each.received.contributor == account)
-    return sum(each.received.items - len(each.withdrawn.stayed if each.withdrawn else ()) for each in own)
+    return sum(each.received.items for each in own if not each.received.origins)
 
 
 def open_places(wanted: int, kept: Mapping[str, int], unconfirmed: Container[str], account: str) -> int:

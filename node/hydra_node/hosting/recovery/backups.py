@@ -8,14 +8,15 @@ import os
 import shutil
 import zipfile
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from hydra_node.collection import copies
 from hydra_node.errors import HydraError
-from hydra_node.events import Busy, Listener
+from hydra_node.events import Busy, Listener, Notice
 from hydra_node.gateway.people.store import PeopleStore
 from hydra_node.hosting import migration
 from hydra_node.hosting.folder import TAB_LEDGERS, HostFolder
@@ -37,9 +38,9 @@ def write_backup(folder: HostFolder, record: ChainRecord, file: Path, report: Li
     The file appears only when it is complete, and only its owner can read it.
     """
     with filesystem.scratch_folder(".hydra-", file.parent) as scratch:
-        partial = scratch / "backup.zip"
-        partial.touch(mode=0o600)
-        with partial.open("r+b") as output:
+        unfinished = scratch / "backup.zip"
+        unfinished.touch(mode=0o600)
+        with unfinished.open("r+b") as output:
             with zipfile.ZipFile(
                 output, "w", zipfile.ZIP_DEFLATED, compresslevel=1, strict_timestamps=False
             ) as archive:
@@ -51,12 +52,15 @@ def write_backup(folder: HostFolder, record: ChainRecord, file: Path, report: Li
                     archive.write(path, name, zipfile.ZIP_STORED if name.endswith(_COMPRESSED) else None)
             output.flush()
             os.fsync(output.fileno())
-        filesystem.replace(partial, file)
+        filesystem.replace(unfinished, file)
 
 
 def _add_collections(archive: zipfile.ZipFile, folder: HostFolder, report: Listener) -> None:
+    def warn(path: str) -> None:
+        report(Notice(f"WARNING: the backup lacks {path}, which is missing or damaged; keep an earlier backup"))
+
     for collection in folder.collections.all():
-        for count, (name, data) in enumerate(copies.contents(collection)):
+        for count, (name, data) in enumerate(copies.contents(collection, warn)):
             if count % _FILES_PER_REPORT == 0:
                 report(Busy(f"saving collection {collection.number}: {count:,} files so far"))
             method = zipfile.ZIP_STORED if name.endswith(_COMPRESSED) else None
@@ -123,7 +127,7 @@ def _unpack(file: Path, unpacked: HostFolder, report: Listener) -> None:
                 if count % _FILES_PER_REPORT == 0:
                     report(Busy(f"unpacking the backup: {count:,} of {len(entries):,} files"))
                 archive.extract(entry, unpacked.path)
-    except (OSError, EOFError, zipfile.BadZipFile, zlib.error) as error:
+    except (OSError, EOFError, RuntimeError, ValueError, zipfile.BadZipFile, zlib.error) as error:
         raise HydraError(f"cannot restore {file} ({error})", expected=_EXPECTED) from None
     if not (unpacked.key_file.exists() and (unpacked.deployment_file.exists() or unpacked.chains_file.exists())):
         raise HydraError(f"{file} holds no network", expected=_EXPECTED)
@@ -133,7 +137,8 @@ def _unpack(file: Path, unpacked: HostFolder, report: Listener) -> None:
 
 def _require_same_network(folder: HostFolder, backup: HostFolder) -> None:
     remedy = "to have both, set HYDRA_HOME to another folder, and restore it there"
-    if folder.key_file.exists() and folder.identity().public_key != backup.identity().public_key:
+    has_key = folder.key_file.exists() and _loads(folder.identity)
+    if has_key and folder.identity().public_key != backup.identity().public_key:
         raise HydraError("this home already hosts another network", remedy=remedy)
     for theirs in backup.collections.all():
         own = folder.collections.get(theirs.number)
@@ -142,7 +147,22 @@ def _require_same_network(folder: HostFolder, backup: HostFolder) -> None:
             raise HydraError(what, remedy=remedy)
 
 
+def _loads(load: Callable[[], object]) -> bool:
+    try:
+        load()
+    except HydraError:
+        return False
+    return True
+
+
 def _merge(folder: HostFolder, backup: HostFolder, report: Listener) -> None:
+    readers = {
+        folder.key_file: folder.identity,
+        folder.members_file: partial(MemberBook.load, folder.members_file),
+        folder.path / "settings.json": folder.options,
+    }
+    for file in (each for each, load in readers.items() if each.exists() and not _loads(load)):
+        filesystem.replace(file, file.with_suffix(".damaged"))
     for path in sorted(backup.path.rglob("*")):
         name = path.relative_to(backup.path)
         is_plain = name.parts[0] in ("models", "host.key", "translation.json", "settings.json", "page.pem")
@@ -153,8 +173,7 @@ def _merge(folder: HostFolder, backup: HostFolder, report: Listener) -> None:
     with PeopleStore.opened(folder.people_file) as own, PeopleStore.opened(backup.people_file) as theirs:
         own.merge(theirs)
     MemberBook.load(folder.members_file).merged(MemberBook.load(backup.members_file)).save(folder.members_file)
-    record, saved = ChainRecord.load(folder.chains_file), ChainRecord.load(backup.chains_file)
-    if record == ChainRecord() or saved.last_job > record.last_job:  # the backup knows more, and the chain is outdated
-        saved.save(folder.chains_file)
+    record, saved = replacement.load_record(folder), replacement.load_record(backup)
+    record.merged(saved).save(folder.chains_file)
     for collection in backup.collections.all():
         copies.merge(folder.collections.create(collection.terms), collection)

@@ -89,6 +89,26 @@ class ChainRecord(msgspec.Struct, frozen=True, kw_only=True):
         """Return the credits on all chains together, by account."""
         return _sum(self.earlier, self.current)
 
+    def merged(self, other: Self) -> Self:
+        """Return the record with the credits and the numbers that only `other`, such as a backup's, knows of.
+
+        If that knows later jobs than the current chain, the host then replaces the chain.
+        """
+        own = self.totals()
+        lacking = {
+            account: Credits(
+                *(max(0, a - b) for a, b in zip(astuple(each), astuple(own.get(account, Credits())), strict=True))
+            )
+            for account, each in other.totals().items()
+        }
+        return replace(
+            self,
+            first_registry=other.first_registry or self.first_registry,
+            has_chain=self.has_chain or not self.first_nonce,  # the folder may have lost its chain with its record
+            last_job=max(self.last_job, other.last_job),
+            earlier=_sum(self.earlier, lacking),
+        )
+
     def for_next_chain(self, reason: str, last_job: int, now: float) -> Self:
         """Return the record with which a new chain begins at the Unix time `now`.
 

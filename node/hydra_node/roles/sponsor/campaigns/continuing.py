@@ -6,15 +6,17 @@ All that a campaign needs is taken from the collection, so this also works on a 
 import math
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 
 from filelock import FileLock
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.collection.entries import NextRound
 from hydra_node.collection.folder import Collection, Collections
+from hydra_node.collection.state import CollectionState
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.lineage import Lineage
-from hydra_node.errors import InvalidOptionError
+from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy, Listener, Notice
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
@@ -62,7 +64,7 @@ def reopen(session: Session, collection: Collection, items: int | None, hours: f
         if items <= kept:
             what = f"collection {collection.number} already keeps {kept:,} items, and a target of {items:,} is reached"
             raise InvalidOptionError(what, remedy="give the total that you want, and not how many more")
-        return _open_next(session, collection, items, kept, days * 86_400)
+        return _open_next(session, collection, items, kept, days * 86_400, reopens=True)
 
 
 def continue_if_needed(session: Session, collection: Collection) -> None:
@@ -74,10 +76,14 @@ def continue_if_needed(session: Session, collection: Collection) -> None:
             state, kept = collection.state, count_kept(collection)
             latest = state.planned or next(reversed(state.rounds), None)
             wanted = latest.items_wanted if latest else kept + create.MIN_DEFAULT_ITEMS
-            _open_next(session, collection, wanted, kept, latest.seconds if latest else DEFAULT_DAYS * 86_400)
+            _open_next(
+                session, collection, wanted, kept, latest.seconds if latest else DEFAULT_DAYS * 86_400, reopens=False
+            )
 
 
-def _open_next(session: Session, collection: Collection, items_wanted: int, kept: int, seconds: int) -> int:
+def _open_next(
+    session: Session, collection: Collection, items_wanted: int, kept: int, seconds: int, *, reopens: bool
+) -> int:
     client, state = session.signer, collection.state
     session.report(Busy(f"opening collection {collection.number}"))
     client.history.refresh()
@@ -90,12 +96,17 @@ def _open_next(session: Session, collection: Collection, items_wanted: int, kept
     request = _request(client, collection, earlier, wanted, seconds)
     planned = create.plan_campaign(session, request, inputs, note=lambda _said_before: None)
 
+    def announce(plan: NextRound, now: CollectionState) -> list[NextRound]:
+        if now.is_closed and not reopens:
+            raise HydraError(f"collection {collection.number} has just been closed")
+        return [] if now.planned == plan and not now.is_closed else [plan]
+
     def publish(ipfs: IpfsClient, report: Listener) -> int:
         policy = planned.publish(ipfs)
         plan = NextRound(
             sponsor=client.address, policy_hash=policy.digest().hex(), items_wanted=items_wanted, seconds=seconds
         )
-        collection.record(lambda state: [] if state.planned == plan and not state.is_closed else [plan])
+        collection.record(partial(announce, plan))
         key = f"campaign after {state.campaigns[-1]} {plan.policy_hash}"
         number = create.escrow_reward(client, ipfs, policy, planned.offer, planned.terms, key=key)
         client.history.refresh()
@@ -107,7 +118,7 @@ def _open_next(session: Session, collection: Collection, items_wanted: int, kept
     # Only now, so that phones never find the collection closed.
     for each in rounds.running_campaigns(client.history, collection):
         if (
-            each != number
+            (each != number or collection.state.is_closed)
             and not rounds.has_closed(client.history, each)
             and client.escrow.job(each).sponsor == client.address
         ):
