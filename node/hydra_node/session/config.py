@@ -175,6 +175,7 @@ def saved(home: Path | str | None = None) -> dict[str, str]:
         return {}
     except ValueError as error:
         raise InvalidConfigError(f"cannot parse {path} ({error})", remedy="fix or delete the file") from None
+    found.pop("web", None)  # a file of 0.5 may have this setting, which is now the option `--web`
     for name, value in found.items():
         variable_of(name)
         if not isinstance(value, str):

@@ -4,7 +4,6 @@ A browser uploads raw pixels and audio samples, so no stranger's file reaches an
 """
 
 import asyncio
-import hashlib
 import json
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
@@ -24,7 +23,7 @@ from hydra_node.protocol.campaigns.budget_queue import intake_of
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompt_assignment import PromptAssignment, most_needed_prompts
-from hydra_node.protocol.campaigns.prompts import Prompts
+from hydra_node.protocol.campaigns.prompts import Prompts, hash_of
 from hydra_node.web.server import parse_json, parse_query
 
 MAX_WORKERS = 2
@@ -162,7 +161,7 @@ class CampaignApi(ABC):
             return [
                 {
                     "index": each,
-                    "hash": _hash(prompts.posted[each]),
+                    "hash": hash_of(prompts.posted[each]),
                     "cells": preview_row(prompts.columns, prompts.row(each), PROMPT_SIDE),
                 }
                 for each in most_needed_prompts(counts, place, count, passed, prompts.test_indices)
@@ -180,7 +179,8 @@ class CampaignApi(ABC):
     async def _matches(self, request: web.Request) -> web.StreamResponse:
         """Find prompts by the hashes in the request's body, and return the index of each in this campaign, or null.
 
-        The page uses this to move unsent answers from a closed campaign to one that has the same prompts.
+        The page uses this to move unsent answers from a closed campaign to one that has the same prompts, and to
+        check the indices of those that it sends.
         """
         campaign = int(request.match_info["campaign"])
         prompts = await self._relayer.prompts(campaign, self._relayer.policy(campaign))
@@ -188,7 +188,7 @@ class CampaignApi(ABC):
             raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
         hashes = await _read_list(request, list[str])
         async with self._readers:
-            indices = await asyncio.to_thread(lambda: {_hash(each): at for at, each in enumerate(prompts.posted)})
+            indices = await asyncio.to_thread(lambda: prompts.indices_by_hash)
         return web.json_response([indices.get(each) for each in hashes])
 
     async def _read_items(
@@ -228,10 +228,6 @@ class CampaignApi(ABC):
 
         async with self._readers:
             return web.json_response(await asyncio.to_thread(describe))
-
-
-def _hash(prompt: items.Item) -> str:
-    return hashlib.sha256(prompt).hexdigest()
 
 
 async def _read_list(request: web.Request, kind: type[T]) -> T:

@@ -4,6 +4,7 @@ A prompt is a partial row, with only the columns that the sponsor supplies. An a
 its prompt's cells byte for byte. So a dataset can be built from the submissions alone.
 """
 
+import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -116,8 +117,18 @@ class Prompts:
         return PostedPrompts(columns=self.names, cid=str(ipfs.add(items.pack(self.posted))), count=len(self))
 
     @cached_property
+    def indices_by_hash(self) -> dict[str, int]:
+        """The index of each prompt by its `hash_of`."""
+        return {hash_of(prompt): index for index, prompt in enumerate(self.posted)}
+
+    @cached_property
     def _indices(self) -> dict[Item, int]:
         return {prompt: index for index, prompt in enumerate(self.posted)}
+
+
+def hash_of(prompt: Item) -> str:
+    """Return the hash by which a browser knows a prompt, whatever its index."""
+    return hashlib.sha256(prompt).hexdigest()
 
 
 def download_prompts(ipfs: IpfsClient, policy: CampaignPolicy, timeout: float | None = FETCH_TIMEOUT) -> Prompts:

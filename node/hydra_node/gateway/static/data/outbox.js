@@ -4,7 +4,7 @@
 
 import { showText } from "../dom.js";
 import { currentAccount, personWith } from "../person.js";
-import { getJson } from "../request.js";
+import { getJson, post } from "../request.js";
 import { t } from "../words.js";
 import * as records from "./records.js";
 import { describeSubmission, upload } from "./submit.js";
@@ -66,7 +66,7 @@ async function sendBatch({ draft, account, campaign }) {
   }
   await unsent.save(items, { stage: Stage.SENDING });
   try {
-    const receipt = await upload(items, { campaign: campaign.number }, person);
+    const receipt = await upload(await withCurrentIndices(items, person), { campaign: campaign.number }, person);
     const record = describeSubmission(items, { ...receipt, account });
     await records.add(record, items);
     await records.markReceived(record);
@@ -77,4 +77,20 @@ async function sendBatch({ draft, account, campaign }) {
     const changes = hasLostRoom ? { stage: Stage.QUEUED } : { stage: Stage.DRAFT, refusal: error.message };
     await unsent.save(unsent.inDraft(draft, Stage.SENDING), changes);
   }
+}
+
+/**
+ * Return items with the indices that their prompts have on the host now. One that has restored an older backup may have
+ * given an index to another sentence, under which the recording must not be stored.
+ */
+async function withCurrentIndices(items, person) {
+  const [{ campaign }] = items;
+  if (!campaign.has_prompts) return items;
+  const hashes = items.map((item) => item.prompt.hash);
+  const indices = await post(`/data/campaigns/${campaign.number}/matches`, {}, JSON.stringify(hashes), person);
+  if (indices.includes(null)) {
+    const message = t("The organizer's computer has lost one of these sentences. Ask them to add it again.");
+    throw Object.assign(new Error(message), { isHeldBack: true });
+  }
+  return items.map((item, at) => ({ ...item, prompt: { ...item.prompt, index: indices[at] } }));
 }
