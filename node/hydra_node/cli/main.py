@@ -39,7 +39,7 @@ _GROUPS = {
 }
 _SECTIONS = {
     "Get started": ("host", "people", "join", "doctor"),
-    "Sponsor a model or a dataset": ("job", "campaign", "collection", "dataset"),
+    "Sponsor a model or a dataset": ("job", "campaign", "dataset"),
     "Earn with data or compute": ("volunteer", "data", "stake-and-train", "gateway"),
     "Follow your work and pay": ("dashboard", "wallet", "balance", "claim", "leave"),
 }

@@ -202,8 +202,14 @@ class Collection:
                     f"campaign {self.terms.campaign} is not accepting data through this gateway"
                 )
             number = max(state.uploads, default=0) + 1
-            fields = {"contributor": contributor, "payload": payload, "commitment": commitment.hex()}
-            received = Arrived(upload=number, items=len(found), time=int(time.time()), **fields)
+            received = Arrived(
+                upload=number,
+                contributor=contributor,
+                payload=payload,
+                commitment=commitment.hex(),
+                items=len(found),
+                time=int(time.time()),
+            )
             # The files come first, so that the record never names one that a crash has lost.
             files.write(self.path, contents)
             self._append([Items(upload=number, rows=rows), received])

@@ -10,8 +10,6 @@ import unicodedata
 from collections.abc import Callable
 from typing import NamedTuple
 
-import jiwer
-
 from hydra_node.evaluation.orthography import JOINT, Orthography
 
 _UNSPACED_SCRIPTS = ("CJK ", "HIRAGANA ", "KATAKANA", "THAI ", "LAO ", "KHMER ", "MYANMAR ", "TAI ", "NEW TAI ", "YI ")
@@ -83,12 +81,16 @@ def _spell(words: list[str], others: list[str]) -> str:
 
 def _word_errors(*texts: str) -> Errors:
     said, written = ("".join(f" {each}" if _is_unspaced(each) else each for each in text) for text in texts)
+    import jiwer  # of the sponsor extra, which a host does not need in order to screen sentences
+
     alignment = jiwer.process_words(said, written)
     return Errors(alignment.substitutions + alignment.deletions + alignment.insertions, len(said.split()))
 
 
 def _character_errors(*texts: str) -> Errors:
     said, written = (re.sub(r" (?=(.))", lambda space: "" if _is_unspaced(space[1]) else " ", text) for text in texts)
+    import jiwer
+
     alignment = jiwer.process_characters(said, written)
     return Errors(alignment.substitutions + alignment.deletions + alignment.insertions, len(said))
 

@@ -284,7 +284,12 @@ def test_a_page_repeats_a_withdrawal_that_its_host_has_lost_but_none_that_was_un
         """Return the withdrawals that a visit sends if the host first answers as an older backup would."""
         sent: list[Any] = []
         page.route(LISTING, lambda route: route.fulfill(json=answer), times=1)
-        page.route("**/given/withdraw", lambda route: (sent.append(route.request.post_data_json), route.fallback()))
+
+        def note(route: Route) -> None:
+            sent.append(route.request.post_data_json)
+            route.fallback()
+
+        page.route("**/given/withdraw", note)
         with page.expect_response(LISTING):
             page.reload()
         page.evaluate("import('/static/data/given.js').then((module) => module.refreshGiven())")
@@ -380,3 +385,20 @@ def test_queued_recordings_are_sent_when_their_collection_reopens(host: Hosted, 
     lists(page, [sentence])
     shows(page, "#submitted", ARRIVED)
     shows(page, "#unsent-count", "Nothing waits")
+
+
+def test_a_recording_keeps_its_sentence_if_the_host_has_given_the_index_to_another(
+    host: Hosted, phone: BrowserContext
+) -> None:
+    """That happens to a sentence that was added after the backup which the host has restored."""
+
+    def shift_indices(route: Route) -> None:
+        prompts = route.fetch().json()
+        route.fulfill(json=[each | {"index": (each["index"] + 1) % len(SENTENCES)} for each in prompts])
+
+    phone.route(re.compile(r"/prompts\?"), shift_indices)
+    page = join_page(phone, host.page_link(), "Shifted")
+    page.locator("#prompt .cell").wait_for()
+    sentence = take(page, 450)
+    submit(page)
+    assert held_by(host, "Shifted") == [sentence]

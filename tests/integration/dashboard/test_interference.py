@@ -173,7 +173,7 @@ async def test_cancel_leaves_no_collection_open_whenever_it_comes(
 
     monkeypatch.setattr(worker, "Client", client)
     monkeypatch.setattr(upkeep, "Client", MagicMock())
-    monkeypatch.setattr(upkeep.escrow, "cancel", lambda _session, number: canceled.append(number))
+    monkeypatch.setattr("hydra_node.roles.sponsor.escrow.cancel", lambda _session, number: canceled.append(number))
     monkeypatch.setattr("hydra_node.dashboard.actions.CampaignRequest", MagicMock())
     runner.start(CreateCampaign(license="CC0-1.0", consent="Yes"))
     worker.run(task)

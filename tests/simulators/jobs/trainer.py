@@ -216,7 +216,7 @@ class Trainer(Node):
             case ev.Apply(committed):
                 return ev.RestoreFailed() if state is None else self._apply(session, state, committed)
             case ev.RequestPlan(step, members):
-                return ev.NextRound(step, plan(step, members))
+                return ev.Planned(step, plan(step, members))
             case ev.RequestContribution(step, ranges) if state is not None:
                 vector, samples = self._compute(state, ranges), count_samples(ranges)
                 contribution = Contribution(vector, samples, Telemetry(samples, 0.1))

@@ -82,7 +82,7 @@ async def run_action(workload: TrainingWorkload, action: Action) -> MemberEvent:
     """Run a workload action like the production driver."""
     match action:
         case ev.RequestPlan(step, members, telemetry):
-            return ev.NextRound(step, workload.plan(step, members, telemetry))
+            return ev.Planned(step, workload.plan(step, members, telemetry))
         case ev.RequestContribution(step, ranges):
             if workload.training.step != step:
                 return ev.Tick()

@@ -14,7 +14,7 @@ import pytest
 
 from harness.scripted_person import ScriptedPerson
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.collection.entries import Assessed, ClipVote, Decided, Decision, ItemFindings, Terms, Voted
+from hydra_node.collection.entries import Assessed, ClipVote, Decided, Decision, Entry, ItemFindings, Terms, Voted
 from hydra_node.collection.folder import Collection, Collections
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
@@ -92,7 +92,7 @@ async def test_each_item_has_its_state_and_its_reason_also_after_the_end(page: P
     fine = ItemFindings(advice="", score=64, score_reason="")
     noise = ItemFindings(advice="incoherent", score=0, score_reason="incoherent")
     private = ItemFindings(advice="", score=64, score_reason="", personal_data="phone number")
-    entries = [
+    entries: list[Entry] = [
         Assessed(upload=upload, items=(fine, fine, fine, noise, private), is_checked=True, paid_wei="1"),
         Voted(upload=upload, votes=(ClipVote(1, "a", "wrong_words"), ClipVote(1, "b", "wrong_words"))),
         Decided(upload=upload, items=(Decision(2, "cut_off"),)),

@@ -48,7 +48,9 @@ class Validator:
         for cid in (weights, document):
             pin_as(self.host, possession_tag(1, cid, "sponsor"), cid)
         terms = SimpleNamespace(spec_cid=str(document), spec_hash=policy.digest())
-        self.monkeypatch.setattr(repair.lifecycle, "opening_event", lambda *_: Mock(terms=terms, sponsor="sponsor"))
+        self.monkeypatch.setattr(
+            "hydra_node.chain.contracts.lifecycle.opening_event", lambda *_: Mock(terms=terms, sponsor="sponsor")
+        )
         return weights
 
     def damage(self, file: Cid) -> None:

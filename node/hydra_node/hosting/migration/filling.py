@@ -213,9 +213,15 @@ class _Filling:
     def _withdrawal(self, old: OldUpload, number: int) -> list[Entry]:
         """Return the entries of an upload without items. The host erases whatever file they name from its stores."""
         payload = old.payload if self._is_own_file(old) else str(unixfs.cid_of(old.commitment))
-        names = {"contributor": old.contributor, "payload": payload, "commitment": old.commitment.hex()}
         return [
-            Arrived(upload=number, items=old.items, time=old.time, **names),
+            Arrived(
+                upload=number,
+                contributor=old.contributor,
+                payload=payload,
+                commitment=old.commitment.hex(),
+                items=old.items,
+                time=old.time,
+            ),
             Submitted(upload=number, submission=old.submission, invitation=old.invitation),
             UploadWithdrawn(upload=number, time=min(old.withdrawn_at, int(time.time()))),
         ]

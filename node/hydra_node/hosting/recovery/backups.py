@@ -156,7 +156,7 @@ def _loads(load: Callable[[], object]) -> bool:
 
 
 def _merge(folder: HostFolder, backup: HostFolder, report: Listener) -> None:
-    readers = {
+    readers: dict[Path, Callable[[], object]] = {
         folder.key_file: folder.identity,
         folder.members_file: partial(MemberBook.load, folder.members_file),
         folder.path / "settings.json": folder.options,

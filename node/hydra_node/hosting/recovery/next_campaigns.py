@@ -8,18 +8,19 @@ import sys
 from hydra_node.client.client import Client
 from hydra_node.errors import HydraError
 from hydra_node.roles.participant.own_host import readable_collections
+from hydra_node.roles.sponsor.campaigns.continuing import continue_if_needed
 from hydra_node.session.session import Session
+from hydra_node.system import extras
 
 
 def continue_collections(session: Session) -> list[str]:
     """Give each open collection a campaign that can take its uploads, and return a sentence about each failure."""
-    from hydra_node.roles.sponsor.campaigns.continuing import continue_if_needed
-
     failures = []
     collections = readable_collections(session)
     for collection in collections.all() if collections else ():
         try:
-            continue_if_needed(session, collection)
+            with extras.explain_missing_imports():
+                continue_if_needed(session, collection)
         except HydraError as error:
             failures.append(f"collection {collection.number} cannot get its next campaign: {error}")
     return failures
