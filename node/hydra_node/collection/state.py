@@ -35,6 +35,8 @@ class Upload(Struct, frozen=True):
     Attributes:
         rows: The items. There are none once the upload is withdrawn.
         first_commitment: The hash under which it was first announced, in hexadecimal.
+        is_carried_over: Whether it is from before the campaign that takes it, or a part of an earlier upload. It has
+            been in the collection's dataset, and so stays there while it waits for its new check.
     """
 
     received: Arrived
@@ -45,6 +47,7 @@ class Upload(Struct, frozen=True):
     decided: Decided | None = None
     voted: Voted | None = None
     withdrawn: UploadWithdrawn | None = None
+    is_carried_over: bool = False
 
     @property
     def number(self) -> int:
@@ -192,6 +195,9 @@ class CollectionState:
 
     def _schedule(self, entry: Closed | NextRound | Round) -> None:
         if isinstance(entry, Round):
+            if self.terms and entry.campaign != self.terms.campaign:
+                waiting = [each for each in self.uploads.values() if each.needs_campaign]
+                self.uploads |= {each.number: replace(each, is_carried_over=True) for each in waiting}
             self.rounds = (*self.rounds, entry)
         else:
             self.is_closed = isinstance(entry, Closed)
@@ -213,7 +219,9 @@ class CollectionState:
         if earlier := self.uploads.get(entry.upload):  # it is announced again, to a campaign that can take it
             self.uploads[entry.upload] = replace(earlier, received=entry, submitted=None)
         else:
-            self.uploads[entry.upload] = Upload(entry, content.rows if content else (), entry.commitment)
+            self.uploads[entry.upload] = Upload(
+                entry, content.rows if content else (), entry.commitment, is_carried_over=bool(entry.origins)
+            )
             for key in self._answered_by(self.uploads[entry.upload]):
                 self._answers[key] = (*self._answers.get(key, ()), entry.contributor)
         if entry.upload not in (same := self._by_payload.get(entry.payload, ())):

@@ -8,13 +8,27 @@ import pytest
 from msgspec.structs import replace
 
 from hydra_node.collection import copies
-from hydra_node.collection.entries import Assessed, ClipVote, Decided, Decision, ItemFindings, Items, Submitted, Voted
+from hydra_node.collection.entries import (
+    Assessed,
+    ClipVote,
+    Decided,
+    Decision,
+    ItemFindings,
+    Items,
+    Round,
+    Submitted,
+    Voted,
+)
 from hydra_node.collection.folder import MAX_UNDOS, SET_ASIDE_SECONDS, CollectionClosedError, Collections
 from hydra_node.datasets.campaign_manifest import Correction
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people.room import count_given
 from hydra_node.roles.sponsor.campaigns import editing
+from hydra_node.roles.sponsor.campaigns.review import indexing
+from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from tests.support.collections import contents, create, give, give_all, holds, offer, recording, want
 
 
@@ -212,3 +226,14 @@ def test_a_record_from_a_stranger_reaches_no_file_outside_its_collection(collect
     collection.withdraw([2])
     collection.erase_withdrawn()
     assert secret.read_text() == "private"
+
+
+def test_an_upload_from_before_a_new_chain_counts_while_it_waits_for_its_check(collection, tmp_path):
+    give(collection, "before")
+    names = dict.fromkeys(("network", "sponsor", "policy"), "x")
+    collection.record(lambda _: [Round(campaign=101, items_wanted=9, seconds=9, **names)])
+    give(collection, "after")
+    ledger = ReviewLedger(tmp_path / "review.sqlite")
+    indexing.index(ledger, collection, running=[101])
+    [item] = Review(Delivery.of(collection, "x", tmp_path), ledger).items(state="kept")
+    assert (item.row["text"], item.check.result) == ("before", "unscored")

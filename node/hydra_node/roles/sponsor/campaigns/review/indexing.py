@@ -39,9 +39,9 @@ def index(ledger: ReviewLedger, collection: Collection, running: Sequence[int]) 
         pairs = _without_stand_ins(database, terms.campaign, pairs)
         known = {upload.number for _, upload in pairs}
         missing = (each for each in collection.uploads() if each.number not in known and not each.withdrawn)
-        pairs += [(_insert(database, terms.campaign, u), u) for u in missing if not u.awaits_result(running)]
+        pairs += [(_insert(database, terms.campaign, each), each) for each in missing if _needs_no_score(each, running)]
         for row, upload in pairs:
-            submission, is_over = row["submission"], not upload.awaits_result(running)
+            submission, is_over = row["submission"], _needs_no_score(upload, running)
             if upload.withdrawn:
                 _forget(database, submission)
                 continue
@@ -58,6 +58,10 @@ def index(ledger: ReviewLedger, collection: Collection, running: Sequence[int]) 
                 _set_decisions(database, submission, upload.decided)
             if upload.voted and upload.voted != recording.votes(database, row, upload):
                 _set_votes(database, terms.campaign, submission, upload.voted)
+
+
+def _needs_no_score(upload: Upload, running: Sequence[int]) -> bool:
+    return upload.is_carried_over or not upload.awaits_result(running)
 
 
 def _without_stand_ins(database: sqlite3.Connection, campaign: int, pairs: list[_Pair]) -> list[_Pair]:
