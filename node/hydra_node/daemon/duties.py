@@ -38,7 +38,7 @@ from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.job_files import NoModelError, pin_model
 from hydra_node.roles.contributor.submit import reveal_due_submissions
-from hydra_node.roles.sponsor.campaigns.follow import build_dataset, keep_review_current
+from hydra_node.roles.sponsor.campaigns.follow import keep_data, keep_review_current
 from hydra_node.roles.sponsor.campaigns.snapshots import CampaignFailedError
 from hydra_node.runner import disk
 from hydra_node.session.config import Config
@@ -338,7 +338,7 @@ class DutyRunner:
                 log.info("job %d: pinned the model %s", duty.job, await pin_model(client, host.ipfs, duty.job))
         else:
             with contextlib.suppress(CampaignFailedError):
-                await build_dataset(
+                await keep_data(
                     client, host, duty.job, self._config, lambda event: log.info("job %d: %s", duty.job, event)
                 )
         if client.sender is not None:

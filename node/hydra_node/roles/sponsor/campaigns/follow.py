@@ -160,6 +160,17 @@ async def build_dataset(client: ChainClient, host: Host, campaign: int, config: 
     return await _build(client, host, campaign, config, report)
 
 
+async def keep_data(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> None:
+    """Secure an ended campaign's data and scores: in its collection on a host, and otherwise as with `build_dataset`.
+
+    On a host, a dataset would only be a second copy, which is made when somebody asks for it.
+    """
+    if own_collections(config.home, client.rpc.host_key):
+        await _receive(client, host, campaign, config, report)
+    else:
+        await build_dataset(client, host, campaign, config, report)
+
+
 async def _build(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> Cid:
     """Bring a campaign's review up to date, store the dataset that it leaves, and report what was left out."""
     await asyncio.to_thread(client.history.refresh)
