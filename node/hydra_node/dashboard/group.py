@@ -11,7 +11,7 @@ from hydra_node.daemon.activity import TrainerState
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import MemberBook
 from hydra_node.hosting.network import HostedNetwork, InvitationLinks
-from hydra_node.roles.participant.own_host import HOST_FOLDER
+from hydra_node.session.own_host import HOST_FOLDER
 
 
 def describe_group(client: Client, network: HostedNetwork, *, with_members: bool) -> dict[str, Any]:

@@ -42,8 +42,9 @@ from hydra_node.p2p.identity import Identity
 from hydra_node.roles.participant import membership, networks
 from hydra_node.roles.participant.computers import ComputerState, describe_computers
 from hydra_node.roles.participant.join_link import InvitationLink
-from hydra_node.roles.participant.own_host import HOST_FOLDER, awaits_migration
+from hydra_node.roles.participant.own_host import awaits_migration
 from hydra_node.session import config as settings
+from hydra_node.session.own_host import HOST_FOLDER
 from hydra_node.session.registry import Rank
 from hydra_node.system import autostart, database, extras, supervisor
 from hydra_node.system.filesystem import private_directory, write_private

@@ -17,6 +17,7 @@ from hydra_node.chain.contracts.verification import verify_contracts
 from hydra_node.chain.contracts.welcome import fetch_deployment
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.rpc import hosted_url
+from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet, WalletEntry, WalletNotFoundError, WalletStore
@@ -25,6 +26,7 @@ from hydra_node.chain.wallet.password import Password, read_password
 from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Listener, Note
+from hydra_node.session import own_host
 from hydra_node.session.config import Config, saved, update
 from hydra_node.session.operation import Operation, Work
 from hydra_node.session.registry import ProcessRecord
@@ -238,6 +240,11 @@ class Session:
         return hosted_url.key_in(self.config.rpc)
 
     @property
+    def is_own_host_down(self) -> bool:
+        """Whether the session's network is hosted in its own home, by a host that is stopped or keeps failing."""
+        return own_host.is_down(self.config.home, self.host_key)
+
+    @property
     def networks_folder(self) -> Path:
         """The directory that holds the contracts' addresses of each network that the user has joined by a link."""
         return self.config.home / "networks"
@@ -365,6 +372,8 @@ class Session:
             daemon: Whether requests wait out an outage of any length, as unattended work needs. Pass such a connection
                 to `start`, so that stopping the work ends the wait.
         """
+        if not daemon and self.is_own_host_down:
+            raise RpcUnavailableError("this computer's host is not running", remedy="run: hydra-node host start")
         open_chain = partial(
             connect,
             self.endpoint(),

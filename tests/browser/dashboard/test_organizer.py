@@ -225,7 +225,9 @@ def test_mend_a_sentence_add_more_close_reopen_and_back_up(
     page.get_by_label("Or choose a text file").set_input_files(tmp_path / "more.txt")
     organizer.press("Add the sentences")
     organizer.sees("#sentences-added", "3 new sentences were added")
-    expect(page.get_by_text(f"Left out 1 sentence that repeat an earlier one, such as {SENTENCES[5]}")).to_be_visible()
+    expect(
+        page.get_by_text(f"Left out sentences that repeat an earlier one (1), such as {SENTENCES[5]}")
+    ).to_be_visible()
     listed(organizer, "ndizi", (hostile, 0), ("ndizi kubwa", 0), (mended, 0))
     organizer.check_view("sentences-added")
     for sentence, retired in ((hostile, 2), ("ndizi kubwa", 3)):

@@ -141,6 +141,8 @@ def test_clips_votes_and_decisions_outlast_the_databases_and_the_machine(group, 
     wait_for(lambda: table.exists() and "the right words" in table.read_text(encoding="utf-8-sig"))
 
     network.stop()
+    with pytest.raises(HydraError, match="not running; run: hydra-node host start"):
+        Client(Config.load(home=host.home)).campaigns()
     network.backup(tmp_path / "network.zip")
     with zipfile.ZipFile(tmp_path / "network.zip") as backup:
         assert sum(name.endswith(".flac") for name in backup.namelist()) == 4

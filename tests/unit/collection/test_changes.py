@@ -81,7 +81,7 @@ def test_added_sentences_are_screened_like_the_first_ones(collection):
     assert editing.add_sentences(session, collection, texts, ReadOptions()) == 1
     assert offered(collection) == ["a dog", "new one"]
     notes = "\n".join(call.args[0] for call in session.note.call_args_list)
-    assert all(each in notes for each in ("2 sentences that repeat", "no letters", "more than 5 s", "99 bytes"))
+    assert all(each in notes for each in ("repeat an earlier one (2)", "no letters", "more than 5 s", "99 bytes"))
     with pytest.raises(HydraError, match="have no letters"):
         editing.add_sentences(session, collection, ["123"], ReadOptions())
     with pytest.raises(HydraError, match="no sentence 7"):

@@ -41,7 +41,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> MagicMock:
 async def test_a_sponsors_node_stores_the_dataset_once_even_across_restarts(
     client: MagicMock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, outcomes: list[Any]
 ) -> None:
-    monkeypatch.setattr(module, "build_dataset", build := AsyncMock(side_effect=outcomes))
+    monkeypatch.setattr(module, "keep_data", build := AsyncMock(side_effect=outcomes))
 
     async def run_until_idle() -> None:
         duties, tasks = DutyRunner(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path)), TaskOwner()

@@ -154,7 +154,7 @@ function showAddition(number, task) {
   update("sentences-added", watched, () => {
     if (watched?.state !== "done") return null;
     const { added } = watched.result;
-    const omissions = watched.notes.filter((text) => /^left out|warning/i.test(text));
+    const omissions = watched.notes.filter((text) => /^left out|: left out|warning/i.test(text));
     return [
       paragraph(`${count(added)} new ${added === 1 ? "sentence was" : "sentences were"} added.`),
       omissions.map((text) => h("p", { class: "warning" }, capitalized(text))),

@@ -23,7 +23,7 @@ from hydra_node.events import Busy, Listener, Notice, Topic
 from hydra_node.ipfs.atomic_files import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.participant.own_host import is_own_host_down, readable_collections
+from hydra_node.roles.participant.own_host import readable_collections
 from hydra_node.roles.participant.stored_datasets import successor_of
 from hydra_node.roles.participant.withdrawals import CurrentDataset, apply_withdrawals
 from hydra_node.session.node import WalletNode
@@ -37,7 +37,7 @@ _FILE_WRITERS = {".parquet": exporting.export_parquet, ".csv": exporting.export_
 
 def reachable_chain(session: Session) -> ChainClient | None:
     """Return a read-only connection to the chain, or None if no network is configured or its endpoint is down."""
-    if not session.has_network or is_own_host_down(session):
+    if not session.has_network or session.is_own_host_down:
         return None
     try:
         return session.reader
@@ -138,7 +138,7 @@ def run_with_peers(session: Session, work: Callable[[IpfsClient], T], client: Ch
 
     async def run(_report: Listener) -> T:
         node = WalletNode(session)
-        async with node.unconnected() if is_own_host_down(session) else node.guest(client) as host:
+        async with node.unconnected() if session.is_own_host_down else node.guest(client) as host:
             return await asyncio.to_thread(work, host.ipfs)
 
     return session.run(run)

@@ -4,22 +4,16 @@ from pathlib import Path
 
 from hydra_node.collection.folder import Collections
 from hydra_node.errors import HydraError
-from hydra_node.p2p.identity import Identity
+from hydra_node.session.own_host import HOST_FOLDER, is_hosted_in
 from hydra_node.session.session import Session
-from hydra_node.system import supervisor
 
-HOST_FOLDER = "host"
-"""The folder of a Hydra home that holds the network which it hosts."""
-KEY_FILE, PROCESS_FILE = "host.key", "run/process.json"
 MIGRATED_FILE = "migration/chain.json"
 """The file of a host's folder that shows that this release has read the chain; see `hosting.migration`."""
 
 
 def own_collections(home: Path, host_key: bytes | None) -> Collections | None:
     """Return the collections of the network whose host has the public key `host_key`, if `home` is that host's."""
-    key_file = home / HOST_FOLDER / KEY_FILE
-    is_own = key_file.exists() and Identity.load(key_file).public_key == host_key
-    return Collections(home / HOST_FOLDER) if is_own else None
+    return Collections(home / HOST_FOLDER) if is_hosted_in(home, host_key) else None
 
 
 def awaits_migration(host_folder: Path) -> bool:
@@ -39,11 +33,3 @@ def require_migrated(collections: Collections | None) -> None:
     if collections and awaits_migration(collections.path.parent):
         what = "an earlier release of Hydra has collected this data, and its network has not been upgraded yet"
         raise HydraError(what, remedy="run once: hydra-node host start")
-
-
-def is_own_host_down(session: Session) -> bool:
-    """Return whether the session's network is hosted in its own home, by a host that is stopped or keeps failing."""
-    if not own_collections(session.config.home, session.host_key):
-        return False
-    record = supervisor.find(session.config.home / HOST_FOLDER / PROCESS_FILE, str)
-    return record is None or bool(record.details)

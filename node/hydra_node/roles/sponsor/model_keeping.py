@@ -17,13 +17,14 @@ from hydra_node.events import Listener, ModelExported
 from hydra_node.ipfs.atomic_files import atomic_create
 from hydra_node.models.exported.script import SCRIPT_FILE, script_command
 from hydra_node.models.recipe import WEIGHTS_FILE
-from hydra_node.roles.participant.own_host import HOST_FOLDER, own_collections
+from hydra_node.roles.participant.own_host import own_collections
 from hydra_node.roles.sponsor.jobs import export
 from hydra_node.roles.sponsor.jobs.candidates import ExportCandidates, open_candidates
 from hydra_node.roles.sponsor.jobs.kept_models import RECORD_FILE, KeptModel, load_kept_model, model_folder
 from hydra_node.roles.sponsor.jobs.records import save_record
 from hydra_node.roles.sponsor.jobs.trained_model import find_model
 from hydra_node.session.node import WalletNode
+from hydra_node.session.own_host import HOST_FOLDER
 from hydra_node.session.session import Session
 from hydra_node.system import filesystem
 

@@ -17,7 +17,7 @@ from hydra_node.datasets.importing import dataset_cid
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.roles.participant.datasets import current_dataset
 from hydra_node.roles.participant.listing import require_job
-from hydra_node.roles.participant.own_host import is_own_host_down, readable_collections, require_migrated
+from hydra_node.roles.participant.own_host import readable_collections, require_migrated
 from hydra_node.roles.sponsor.campaigns.archive import find_archived
 from hydra_node.roles.sponsor.campaigns.follow import resume, snapshot
 from hydra_node.roles.sponsor.campaigns.snapshots import CampaignFailedError, read_collection
@@ -94,7 +94,7 @@ def look_up(session: Session, source: Source) -> str:
     collection = collections and collections.get(number)
     if not collection:
         return _ask_network_or_archive(session, number)
-    if session.has_network and not is_own_host_down(session):
+    if session.has_network and not session.is_own_host_down:
         try:
             session.signer.history.refresh()
             if campaign := current_campaign(session.signer.history, collection):

@@ -24,7 +24,6 @@ from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.roles.sponsor.campaigns.prompts import open_prompts
 from hydra_node.roles.sponsor.campaigns.sentences import SentenceFinding, is_too_long, screen_sentences
 from hydra_node.session.session import Session
-from hydra_node.system.terminal import pluralize
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +72,7 @@ def add_sentences(session: Session, collection: Collection, source: Sequence[str
     faults = _find_faults(collection, texts)
     for fault, count in Counter(filter(None, faults)).items():
         example = abbreviate([texts[faults.index(fault)]])
-        session.note(f"left out {pluralize(count, 'sentence')} that {fault}, such as {example}")
+        session.note(f"left out sentences that {fault} ({count:,}), such as {example}")
     usable = [text for text, fault in zip(texts, faults, strict=True) if not fault]
     if not usable and SentenceFinding.COPY not in faults:
         raise InvalidDataError(f"all of these sentences {next(iter(faults), 'are blank')}", remedy="write others")

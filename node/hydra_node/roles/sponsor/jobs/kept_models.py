@@ -11,8 +11,9 @@ import msgspec
 from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.evaluation.curve import Metrics
 from hydra_node.evaluation.results import Assessment
-from hydra_node.roles.participant.own_host import HOST_FOLDER, is_own_host_down, readable_collections
+from hydra_node.roles.participant.own_host import readable_collections
 from hydra_node.roles.sponsor.jobs.records import load_record
+from hydra_node.session.own_host import HOST_FOLDER
 from hydra_node.session.session import Session
 
 RECORD_FILE = "kept.json"
@@ -70,7 +71,7 @@ def list_kept_models(home: Path) -> list[KeptModel]:
 def kept_instead_of_job(session: Session, number: int) -> KeptModel | None:
     """Return the kept model of a job if it is all there is: the host is stopped, or its chain does not know the job."""
     kept = load_kept_model(session.config.home, number) if readable_collections(session) else None
-    if kept is None or not session.has_network or is_own_host_down(session):
+    if kept is None or not session.has_network or session.is_own_host_down:
         return kept
     history = session.reader.history
     history.refresh()
