@@ -399,6 +399,6 @@ def test_a_recording_keeps_its_sentence_if_the_host_has_given_the_index_to_anoth
     phone.route(re.compile(r"/prompts\?"), shift_indices)
     page = join_page(phone, host.page_link(), "Shifted")
     page.locator("#prompt .cell").wait_for()
-    sentence = take(page, 450)
+    sentence = add(page, 450)
     submit(page)
     assert held_by(host, "Shifted") == [sentence]

@@ -76,6 +76,16 @@ def count_answers(collection: Collection, account: str, prompts: int) -> bytes:
     return bytes(counts.get(index, 0) for index in range(prompts))
 
 
+def with_counts_of(prompts: Prompts, counts: bytes, posted: Prompts, validators_counts: bytes) -> bytes:
+    """Raise the `counts` of a collection's `prompts` to a validator's counts of a campaign's `posted` ones."""
+    merged = bytearray(counts)
+    for key, at in posted.indices_by_hash.items():
+        if (index := prompts.indices_by_hash.get(key)) is not None:
+            count = validators_counts[at]  # in which an invited person's answer counts twice
+            merged[index] = max(merged[index], count if count == ANSWERED else (count + 1) // 2)
+    return bytes(merged)
+
+
 def first_prompts_cid(state: CollectionState) -> str:
     """Return the CID of the prompts with which a collection has begun, under which phones keep their unsent items."""
     posted = _parse_policy(state.rounds[0].policy).prompts

@@ -10,6 +10,7 @@ just those items.
 """
 
 import asyncio
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, replace
 from functools import partial
@@ -28,11 +29,15 @@ from hydra_node.gateway.people.access import HostedPeople
 from hydra_node.gateway.people.store import Person
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.budget_queue import is_queued
+from hydra_node.protocol.campaigns.budget_queue import intake_of, is_queued
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.roles.contributor.admission import commit_authorization, redemption_message, revoke_authorization
 from hydra_node.roles.sponsor import rounds
+
+QUIET_SECONDS = 10.0
+MAX_NEEDLESS_COPIES = 200
+"""How many submissions that the validator has checked the page keeps, while uploads leave it no quiet time."""
 
 
 class PeopleRelayer(Relayer):
@@ -57,6 +62,7 @@ class PeopleRelayer(Relayer):
         self._open: dict[int, tuple[int, Collection]] = {}  # the campaign and the collection, by the latter's number
         self._by_commitment: dict[str, str] = {}  # the ID of each stored submission, by its hash in hexadecimal
         self._handed_over: set[tuple[int, int]] = set()  # the campaign and the upload, so that each is tried once
+        self._submitted_at = 0.0
         self._released: set[str] = set()  # the IDs of those whose data the validator has taken over
 
     # What the page offers
@@ -80,7 +86,13 @@ class PeopleRelayer(Relayer):
         return await asyncio.to_thread(offers.prompts_of, self.collection(number))
 
     async def counts(self, number: int, account: str, prompts: Prompts) -> bytes:
-        return await asyncio.to_thread(offers.count_answers, self.collection(number), account, len(prompts))
+        campaign, collection = self._offer(number)
+        counts = await asyncio.to_thread(offers.count_answers, collection, account, len(prompts))
+        # What members submit themselves reaches the collection late or never, so only the validator can count that.
+        has_members = intake_of(self._history, campaign).fees.keys() - {self.client.address}
+        if not (has_members and (posted := await super().prompts(campaign, self.policy(number)))):
+            return counts
+        return offers.with_counts_of(prompts, counts, posted, await super().counts(campaign, account, posted))
 
     def room(self, number: int, account: str) -> int:
         """Return how many more items the person with this account may give to an open collection. Blocking."""
@@ -106,6 +118,7 @@ class PeopleRelayer(Relayer):
             HydraError: The collection has closed, has no room for the items, or asks for other ones.
         """
         campaign, collection = self._offer(number)
+        self._submitted_at = time.monotonic()
         new, payload = self._pack(campaign, self.policy(number), found, person.account)
         with self._admission:
             for earlier in collection.state.with_payload(new.cid):
@@ -187,7 +200,9 @@ class PeopleRelayer(Relayer):
                 at for each in collection.uploads() if each.withdrawn for at in self._unrevoked(collection, each)
             ):
                 due[f"revoke {event.submission_id}"] = partial(self._revoke_for, event)
-        if taken_over := [each for _, collection in found.values() for each in self._taken_over(collection)]:
+        is_quiet = time.monotonic() - self._submitted_at > QUIET_SECONDS  # deleting would hold up the uploads
+        taken_over = [each for _, collection in found.values() for each in self._taken_over(collection)]
+        if len(taken_over) >= (1 if is_quiet else MAX_NEEDLESS_COPIES):
             due["release"] = partial(self._release, taken_over)
         return due
 
