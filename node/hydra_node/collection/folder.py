@@ -265,7 +265,7 @@ class Collection:
         try:
             data = filesystem.read_shared(self._set_aside / str(upload.number) / _UPLOAD_FILE)
             rows = msgspec.json.decode(data, type=Upload).rows
-        except (FileNotFoundError, msgspec.DecodeError) as error:  # erased just now, or damaged
+        except (FileNotFoundError, msgspec.DecodeError, RecursionError) as error:  # erased just now, or damaged
             _log.warning("the withdrawal of upload %d in %s cannot be undone: %s", upload.number, self.path, error)
             return []
         return [row for index, row in enumerate(rows) if index not in upload.withdrawn.stayed]

@@ -175,7 +175,7 @@ class PeopleFiles:
         try:
             data = filesystem.read_shared(self._copy)
             copy = msgspec.json.decode(data, type=_Copy)
-        except (FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
+        except (FileNotFoundError, msgspec.DecodeError, RecursionError, UnicodeDecodeError):
             return None
         if copy.sha256 != _checksum(copy.format, bytes(copy.people)):
             return None

@@ -71,7 +71,7 @@ def _summary(folder: HostFolder) -> _ChainSummary:
         return msgspec.json.decode(filesystem.read_shared(file), type=_ChainSummary)
     except FileNotFoundError:
         return _ChainSummary()
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise HydraError(f"{file} is damaged ({error})", remedy="copy it from a backup, or write {} into it") from None
 
 

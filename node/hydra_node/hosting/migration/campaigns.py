@@ -156,5 +156,5 @@ def _read_relayed(folder: HostFolder, past: OldHistory) -> Iterator[_Relayed]:
         for file in node.glob(f"relayed/{past.chain}-*/*.secret"):
             try:
                 yield msgspec.json.decode(filesystem.read_shared(file), type=_Relayed)
-            except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
                 _log.warning("%s is damaged, so its upload counts only if the chain has it: %s", file, error)

@@ -79,7 +79,7 @@ def read_review(folder: HostFolder, campaign: OldCampaign) -> OldReview:
             try:
                 is_of_0_5 = database.execute("SELECT 1 FROM sqlite_master WHERE name = 'decisions'").fetchone()
                 (_add_0_5 if is_of_0_5 else _add_0_6)(review, database, campaign)
-            except (sqlite3.DatabaseError, msgspec.DecodeError) as error:
+            except (sqlite3.DatabaseError, msgspec.DecodeError, RecursionError) as error:
                 review.problems.append(f"the review in {file} is damaged ({error})")
     return review
 
