@@ -136,6 +136,8 @@ with seeded(0):
         "grouped": nn.Conv2d(4, 6, 3, groups=2, padding="same"),
         "pointwise": nn.Conv2d(4, 3, 1, bias=False),
         "1d": nn.Sequential(nn.Flatten(2), nn.Conv1d(4, 4, 5, stride=3, groups=4)),
+        "depthwise": nn.Sequential(nn.Flatten(2), nn.Conv1d(4, 4, 5, padding=3, dilation=2, groups=4)),
+        "depthwise, widely padded": nn.Sequential(nn.Flatten(2), nn.Conv1d(4, 4, 2, padding=3, groups=4)),
         "3d": nn.Sequential(nn.Unflatten(1, (1, 4)), nn.Conv3d(1, 2, 2)),
         "transformer": nn.Sequential(
             nn.Flatten(1, 2), nn.TransformerEncoderLayer(6, 2, 8, 0.0, "gelu", batch_first=True)

@@ -7,6 +7,7 @@ each sliding window, and the backward pass scatters them back (Chellapilla et al
 import functools
 import itertools
 import math
+import operator
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -28,6 +29,7 @@ from hydra_node.compute.exact.lowering.indexing import flat_position
 from hydra_node.compute.exact.lowering.layers import Gradients, per_channel, requested, sum_per_channel
 from hydra_node.compute.exact.lowering.reductions import amax, argmax, total
 from hydra_node.compute.exact.lowering.registry import OPERATORS, lowers
+from hydra_node.compute.exact.lowering.shapes import pad
 
 _CUBIC = -0.75  # torch's parameter of the cubic convolution kernel (Keys 1981)
 
@@ -141,6 +143,32 @@ class _Convolution:
         return results.move(1, -1).reshape((-1, self.groups, results.shape[1] // self.groups)).move(1, 0)
 
 
+class _DepthwiseConvolution(_Convolution):
+    """A convolution along one axis, with a stride of 1, in which each channel has one filter of its own.
+
+    Its matrix products would have a single column. A sum of shifted copies of the input is one elementwise loop.
+    """
+
+    def forward(self, images: Value) -> Value:
+        (sliding,) = self.windows.slidings
+        return self._shifted_sum(images, sliding.padding, range(sliding.size))
+
+    def images_gradient(self, gradient: Value) -> Value:
+        (sliding,) = self.windows.slidings
+        return self._shifted_sum(gradient, sliding.span - 1 - sliding.padding, range(sliding.size)[::-1])
+
+    def _shifted_sum(self, signals: Value, padding: int, taps: Sequence[int]) -> Value:
+        (sliding,) = self.windows.slidings
+        frames = pad(signals.move(1, 2), (0, 0, padding, padding)).contiguous()
+        filters = self.weight.move(0, 2).contiguous()
+        steps = frames.shape[1] - sliding.span + 1
+        terms = (
+            frames.narrow(1, shift * sliding.dilation, steps) * filters.narrow(1, tap, 1)
+            for shift, tap in enumerate(taps)
+        )
+        return functools.reduce(operator.add, terms).move(2, 1)
+
+
 def _convolution(images: Value, weight: Value, settings: Sequence[Any]) -> _Convolution:
     """Describe a convolution, given the arguments of ATen's operator that follow the bias."""
     stride, padding, dilation, is_transposed, _output_padding, groups = settings
@@ -149,7 +177,9 @@ def _convolution(images: Value, weight: Value, settings: Sequence[Any]) -> _Conv
     if images.shape[1] != weight.shape[1] * groups:
         raise ValueError(f"a convolution for {weight.shape[1] * groups} channels received {images.shape[1]}")
     slidings = _slidings(weight.rank - 2, weight.shape[2:], stride, padding, dilation)
-    return _Convolution(_Windows(images.builder, images.shape, slidings), weight, groups)
+    is_depthwise = weight.shape[:-1] == (groups, 1) and groups > 1 and slidings[0].stride == 1
+    kind = _DepthwiseConvolution if is_depthwise else _Convolution
+    return kind(_Windows(images.builder, images.shape, slidings), weight, groups)
 
 
 @lowers("convolution")

@@ -1,0 +1,1 @@
+"""Speech recognizers that consist of a pretrained encoder and a CTC output."""
