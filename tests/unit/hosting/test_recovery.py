@@ -2,6 +2,7 @@
 
 import pytest
 
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.errors import HydraError
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import MemberBook
@@ -43,6 +44,41 @@ def test_a_merge_keeps_a_later_removal_and_adds_the_credits_that_are_missing(fol
         record, book = ChainRecord.load(folder.chains_file), MemberBook.load(folder.members_file)
         assert record.totals() == {"ada": Credits(items=500, samples=7)} and record.last_job == 100
         assert book.members[0].is_removed and book.invitations[0].is_revoked
+
+
+def back_up_a_name(folder, file):
+    pseudonym = Pseudonyms(folder.path.parent).conceal("Amina")
+    write_backup(folder, ChainRecord(), file, ignore)
+    return pseudonym
+
+
+def test_an_empty_home_gets_the_pseudonyms_of_the_backup(folder, tmp_path):
+    amina, home = back_up_a_name(folder, tmp_path / "names.zip"), tmp_path / "empty"
+    assert not restore_backup(tmp_path / "names.zip", HostFolder(home / "host"), ignore)
+    assert Pseudonyms(home).reveal(amina) == "Amina" and not (home / "host/speakers").exists()
+    assert Pseudonyms(home).conceal("Tunde") == Pseudonyms(folder.path.parent).conceal("Tunde")
+
+
+@pytest.mark.parametrize("is_secret_damaged", [False, True])
+def test_a_merge_mends_the_pseudonyms_and_keeps_later_names(folder, tmp_path, is_secret_damaged):
+    amina, home = back_up_a_name(folder, tmp_path / "names.zip"), folder.path.parent
+    (home / "speakers/names.jsonl").write_text('["person-')
+    tunde = Pseudonyms(home).conceal("Tunde")
+    if is_secret_damaged:
+        (home / "speakers/secret").write_bytes(b"cut")
+    for _ in range(2):
+        assert restore_backup(tmp_path / "names.zip", folder, ignore)
+        assert list(map(Pseudonyms(home).reveal, (amina, tunde))) == ["Amina", "Tunde"]
+        assert Pseudonyms(home).conceal("Amina") == amina
+    assert (home / "speakers/names.jsonl").read_text().count("Amina") == 1
+
+
+def test_a_home_with_its_own_secret_keeps_that_and_learns_the_names(folder, tmp_path):
+    amina, home = back_up_a_name(folder, tmp_path / "names.zip"), tmp_path / "other"
+    own = Pseudonyms(home).conceal("Amina")
+    restore_backup(tmp_path / "names.zip", HostFolder(home / "host"), ignore)
+    assert Pseudonyms(home).conceal("Amina") == own != amina
+    assert Pseudonyms(home).reveal(amina) == "Amina"
 
 
 def test_any_wrong_byte_in_a_backup_is_refused_or_harmless(folder, tmp_path):

@@ -15,6 +15,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from hydra_node.collection import copies
+from hydra_node.datasets.audio.pseudonyms import SPEAKERS_FOLDER, Pseudonyms
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Listener, Notice
 from hydra_node.gateway.people.store import PeopleStore
@@ -25,7 +26,7 @@ from hydra_node.hosting.recovery import replacement
 from hydra_node.hosting.recovery.chain_record import ChainRecord
 from hydra_node.system import database, filesystem
 
-_OMITTED = ("chain", "former", "treasury", "run", "withdrawn", "collections", *HostService)
+_OMITTED = ("chain", "former", "treasury", "run", "stopped", "withdrawn", "collections", SPEAKERS_FOLDER, *HostService)
 _FILES_PER_REPORT = 100
 _UNPACKING = ".restoring-"
 _EXPECTED = "a file from `host backup`"
@@ -79,7 +80,8 @@ def _other_files(folder: HostFolder, record: ChainRecord, scratch: HostFolder) -
     replace(record, has_chain=True).save(scratch.chains_file)
     omitted = {*_OMITTED, folder.deployment_file.name, folder.chains_file.name}
     own = (each for each in folder.path.iterdir() if each.name not in omitted and not each.name.startswith("people"))
-    for root, tops in ((scratch.path, scratch.path.iterdir()), (folder.path, own)):
+    home = folder.path.parent  # whose pseudonyms are in the models, and cannot be computed again
+    for root, tops in ((scratch.path, scratch.path.iterdir()), (folder.path, own), (home, [home / SPEAKERS_FOLDER])):
         for path in sorted(each for top in tops for each in (top, *top.rglob("*"))):
             name = path.relative_to(root).as_posix()
             if path.is_file() and not any(part.startswith(".") for part in name.split("/")):  # those are being written
@@ -100,14 +102,22 @@ def restore_backup(file: Path, folder: HostFolder, report: Listener) -> bool:
         _unpack(file, unpacked, report)
         replacement.refuse_newer(unpacked)
         if not (folder.exists() or folder.collections.all()):
+            _restore_speakers(unpacked, parent)
             filesystem.remove(folder.path)
             filesystem.replace(unpacked.path, folder.path)
             return False
         migration.migrate(unpacked, report)
         _require_same_network(folder, unpacked)
         report(Busy("merging the backup"))
+        _restore_speakers(unpacked, parent)
         _merge(folder, unpacked, report)
         return True
+
+
+def _restore_speakers(unpacked: HostFolder, home: Path) -> None:
+    """Move the secret and the names behind speakers' pseudonyms from an unpacked backup to Hydra's `home`."""
+    Pseudonyms(home).merge(unpacked.path)
+    filesystem.remove(unpacked.path / SPEAKERS_FOLDER)
 
 
 def discard_unpacked(folder: HostFolder) -> None:
