@@ -12,6 +12,7 @@ from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import WAITING_FOR_TRAINERS, opening_event, phase_of
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, describe_model, job_title, parse_published
 from hydra_node.dashboard.view import ChainView
+from hydra_node.dashboard.wording import without_flags
 from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.evaluation import outcome_text, validation_text
 from hydra_node.evaluation.curve import ValidationCurve
@@ -108,8 +109,10 @@ def describe_details(view: ChainView, number: int) -> dict[str, Any]:
     sampled = _sample_metrics(view, head.certifications)
     curve = view.run_of(number).curve()
     best_outcome = view.outcome_of(curve.best.checkpoint) if curve.best else None
+    stopped = view.stopped_job(number)
     return {
         **describe_summary(view, number),
+        "stopped": stopped and {"text": without_flags(stopped.describe()), "follow_up": stopped.follow_up},
         "curves": _curves(curve, final, sampled, terms.steps),
         "audits": {
             "final": audited is final,

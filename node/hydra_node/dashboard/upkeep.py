@@ -15,6 +15,7 @@ from hydra_node.dashboard.training import is_trained
 from hydra_node.dashboard.view import ChainWatcher
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor import escrow
+from hydra_node.roles.sponsor.jobs.stopped import stopped_by_own_host
 
 TASK_CHECK_SECONDS = 2.0
 BACKUP_SECONDS = 86_400
@@ -39,6 +40,7 @@ async def keep_tasks_going(
             await asyncio.to_thread(_finish_cancellations, runner, client)
             if lending.is_done and await asyncio.to_thread(own_trainer_state, client) is TrainerState.STOPPED:
                 runner.delete(lending)  # since its owner has ended that
+            await asyncio.to_thread(_await_follow_ups, runner, client)
             for export in await asyncio.to_thread(_due_exports, runner, watcher):
                 runner.start(export)
         except (HydraError, OSError) as error:
@@ -89,6 +91,15 @@ def _finish_cancellations(runner: TaskRunner, client: Client) -> None:
         else:
             runner.delete(task)
             runner.delete(SavedTask(runner.folder / ExportModel(number=status.opened).task_name))
+
+
+def _await_follow_ups(runner: TaskRunner, client: Client) -> None:
+    """Have the model of a job prepared when it is trained, if the job follows a stopped one whose model is prepared."""
+    tasks = runner.tasks()
+    for _, action, _ in tasks.values():
+        stopped = stopped_by_own_host(client.session, action.number) if isinstance(action, ExportModel) else None
+        if stopped and stopped.follow_up and (export := ExportModel(number=stopped.follow_up)).task_name not in tasks:
+            SavedTask(runner.folder / export.task_name).save(export, TaskState.WAITING)
 
 
 def _due_exports(runner: TaskRunner, watcher: ChainWatcher) -> list[ExportModel]:

@@ -21,6 +21,7 @@ from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.jobs import records
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.roles.sponsor.jobs.kept_models import KeptModel, list_kept_models
+from hydra_node.roles.sponsor.jobs.stopped import StoppedJob, load_stopped_job
 from hydra_node.web.cache import CachedDocument, DocumentCache
 
 _CACHE_ENTRIES = 1024  # a spec, a result and a few segments for every job of the overview
@@ -41,6 +42,7 @@ class ChainView:
         computers: Asks a hosted network for the computers and tabs that could train. Blocking.
         reviews: The campaigns' items that this machine has fetched, and the decisions about them.
         kept_models: Returns the models of ended jobs that the host keeps, if this machine is the host.
+        stopped_job: Returns what has become of a job that this machine, as the host, has stopped for a withdrawal.
         run_of: Returns the checkpoints and the validation curve that this machine has of a job, given its ID.
         outcome_of: Returns a checkpoint's results on a test set, given its CID.
         assessment_of: Returns a checkpoint's comparison with its baseline, given its CID.
@@ -58,6 +60,7 @@ class ChainView:
     computers: Callable[[], list[Computer]]
     reviews: ReviewLedger
     kept_models: Callable[[], list[KeptModel]]
+    stopped_job: Callable[[int], StoppedJob | None]
     run_of: Callable[[int], RunFolder]
     outcome_of: Callable[[str], Outcome | None]
     assessment_of: Callable[[str], Assessment | None]
@@ -131,6 +134,7 @@ class ChainWatcher:
                 computers=partial(fetch_computers, client.rpc),
                 reviews=reviews,
                 kept_models=partial(list_kept_models, self._home) if reviews.collections else list,
+                stopped_job=partial(load_stopped_job, self._home) if reviews.collections else lambda _number: None,
                 run_of=self._run_of,
                 outcome_of=partial(records.load_outcome, self._home),
                 assessment_of=partial(records.load_assessment, self._home),

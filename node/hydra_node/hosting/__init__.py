@@ -8,7 +8,8 @@ The two share a `folder`, and talk through the `operator_api`. That process keep
 its `endpoint`, and lets them use the `member_api` of a chain whose `clock` stops during downtime. The `treasury`
 deploys the contracts and hands out credits, and `cancellation` ends a removed member's jobs. The validator and the
 `page` are `services` with processes of their own. `reach`, `certificate` and `forwarding` let members and phones
-connect, and `sleep` keeps the computer awake for them. `upkeep` erases what people have withdrawn.
+connect, and `sleep` keeps the computer awake for them. `upkeep` erases what people have withdrawn, and `ended_jobs`
+ends and replaces the jobs that hold it.
 
 The chain is not what lasts: `recovery` begins a new one after damage, a restore, or a `migration` from another release.
 """

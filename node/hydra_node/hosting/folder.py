@@ -15,6 +15,7 @@ No backup has the rest, which a host can do without:
 chain/            the chain's database and time
 deployment.json   the contracts' addresses
 former/           the chains that the host has replaced, which nothing reads
+stopped/          which jobs were stopped for a withdrawal, and the models from which new jobs go on
 validator/ page/  the homes of the services
 run/              logs, locks and the record of the process
 """

@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -43,6 +44,7 @@ from hydra_node.roles.participant import membership, networks
 from hydra_node.roles.participant.computers import ComputerState, describe_computers
 from hydra_node.roles.participant.join_link import InvitationLink
 from hydra_node.roles.participant.own_host import awaits_migration
+from hydra_node.roles.sponsor.jobs.stopped import list_stopped_jobs
 from hydra_node.session import config as settings
 from hydra_node.session.own_host import HOST_FOLDER
 from hydra_node.session.registry import Rank
@@ -55,6 +57,8 @@ DEFAULT_USES = 50
 DEFAULT_PLACES = 50
 MAX_PLACES = 10_000
 MAX_INVITATION_NAME = 60
+STOPPED_JOB_SECONDS = 2 * 86_400
+"""How long a host's status mentions a job that it has stopped for a withdrawal."""
 START_SECONDS = 600.0
 _PAUSE_WORDING = "the chain's clock stands still until the validator can work again"
 _FULL_DISK_WORDING = "the disk is full, so nothing new is taken and the clock stands still; free some space"
@@ -152,6 +156,7 @@ class HostStatus:
         addresses: Each HOST:PORT that its links name, besides that of a proxy.
         reachable_from: Where members can connect from, in words.
         problems: What needs the owner's attention, each with its remedy.
+        stopped_jobs: What has become of each job that the host has stopped for a withdrawal in the last days.
         advice: What to do if somebody cannot connect although there is no problem, or "".
         invitations: Those that have not been revoked.
         organizer_link: The secret link of the organizer's page, which changes at each start, or "" if that is down.
@@ -162,6 +167,7 @@ class HostStatus:
     addresses: tuple[str, ...]
     reachable_from: str
     problems: list[str]
+    stopped_jobs: list[str]
     advice: str
     invitations: list[InvitationLinks]
     organizer_link: str
@@ -288,6 +294,9 @@ class HostedNetwork:
             problems.append(f"this computer's address has changed from {state.former_host}. {_AFTER_A_MOVE}")
         if not extras.installed(extras.Extra.VALIDATOR):
             problems.append(f"campaigns are declined until you {extras.how_to_install(extras.Extra.VALIDATOR)}")
+        since = time.time() - STOPPED_JOB_SECONDS
+        stopped = [each for each in list_stopped_jobs(self._folder.path.parent) if each.stopped_at > since]
+        problems += [each.describe() for each in stopped if each.failure]
         invitations = [each for each in self._book().invitations if not each.is_revoked]
         isolation_advice = reach.ISOLATION_ADVICE if reach.serves_phones_directly(self._folder.options()) else ""
         return HostStatus(
@@ -295,6 +304,7 @@ class HostedNetwork:
             addresses=found.addresses,
             reachable_from=found.summary,
             problems=[problem for problem in problems if problem],
+            stopped_jobs=[each.describe() for each in stopped if not each.failure],
             advice="\n".join(filter(None, [isolation_advice, found.advice])),
             invitations=[self._links(each, found.addresses) for each in invitations],
             organizer_link=self._organizer_link(),

@@ -36,7 +36,7 @@ def test_the_model_outlives_the_chain_and_the_samples_do_not_outlive_a_withdrawa
     def holders(cid):
         return [store for store in block_stores(host.folder) if is_complete(store, Cid.parse(cid))]
 
-    # No trainer has started yet, so the job still needs all its samples.
+    # The job ends by itself before the host would stop it, and needs all its samples until then.
     group.ask("Chidi", "/data/withdrawals", {}, campaign=1, commitment=regretted)
     assert len(holders(spec.dataset)) >= 2
     owner.volunteer.start(stake=5000)

@@ -26,6 +26,7 @@ from hydra_node.evaluation.results import Baseline
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.jobs.certified_head import Certification
 from hydra_node.protocol.learning_curve import StepMetrics
+from hydra_node.roles.sponsor.jobs.stopped import StoppedJob, StopState
 from hydra_node.web.cache import CachedDocument, DocumentCache
 from tests.support.events import make_event
 from tests.unit.dashboard import test_pages
@@ -38,7 +39,11 @@ def certified(step: int, at: int) -> ContractEvent:
 
 
 def training_page(
-    later: list[ContractEvent], now: int, load: Any = lambda *_: CachedDocument(), result: Any = None
+    later: list[ContractEvent],
+    now: int,
+    load: Any = lambda *_: CachedDocument(),
+    result: Any = None,
+    stopped: Any = None,
 ) -> Any:
     """Return the page of a job of 1,000 steps that began at time 100, given its later events."""
     seen = snapshot(
@@ -46,6 +51,7 @@ def training_page(
         *later,
         make_event(JobUpdated, job_id=1, job=test_pages.job()),
         now=now,
+        stopped_job=lambda _: stopped,
         load=lambda read, *args: CachedDocument() if read is _read_spec else load(read, *args),
     )
     seen.projection.jobs[1], seen.projection.trainings[1] = (
@@ -141,3 +147,12 @@ def test_a_final_result_alone_provides_the_curve_and_the_model() -> None:
         while not (page := training_page([certified(1000, 150)], 200, cache.load, result))["model"]:
             assert not page["audits"]["error"]
     assert (page["curves"]["loss"], page["progress"]["certified"]) == ([(1000, 0.25)], 1000)
+
+
+def test_the_page_of_a_stopped_job_says_why_and_names_no_flag() -> None:
+    failed = StoppedJob(number=1, stopped_at=5, state=StopState.FAILED, failure="too large (see --memory)")
+    text = training_page([], 150, stopped=failed)["stopped"]["text"]
+    assert "somebody has withdrawn an item" in text and text.endswith("could not: too large")
+    continued = StoppedJob(number=1, stopped_at=5, state=StopState.CONTINUED, follow_up=2)
+    assert training_page([], 150, stopped=continued)["stopped"]["follow_up"] == 2
+    assert training_page([], 150)["stopped"] is None

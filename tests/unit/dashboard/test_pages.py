@@ -68,6 +68,7 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
         "names": {},
         "computers": list,
         "kept_models": list,
+        "stopped_job": lambda _: None,
         "reviews": MagicMock(delivery=lambda _: None, collection=lambda _: None, collections=None),
     }
     records = {

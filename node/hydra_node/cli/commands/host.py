@@ -182,7 +182,7 @@ def _show_status(output: Output, found: HostStatus, lines: list[str]) -> None:
     """Print the `lines` that are not empty, and then the host's problems. JSON has the status without its links."""
     warnings = [f"warning: {problem}" for problem in found.problems]
     details = {name: value for name, value in asdict(found).items() if name not in ("invitations", "organizer_link")}
-    output.event("hosting", "\n".join(filter(None, lines + warnings)), **details)
+    output.event("hosting", "\n".join(filter(None, lines + found.stopped_jobs + warnings)), **details)
 
 
 def _show_invitation(output: Output, invitation: InvitationLinks, by_address: bool) -> None:

@@ -122,7 +122,7 @@ function groups(rows) {
 }
 
 function summary(page) {
-  const { sponsor, description, title, ended } = page;
+  const { sponsor, description, title, ended, stopped } = page;
   const hasResult = isHosted() && page.ended_at > 0 && Boolean(page.assessment?.outcome); // which says it better
   const origin = [
     named(page),
@@ -133,9 +133,15 @@ function summary(page) {
   return [
     h("p", { class: "lead" }, origin),
     title === null && hint("Waiting for the description …"),
-    ended && page.phase !== "settled" && facts(["ended because", ended]),
+    stopped ? stoppedNotice(stopped) : ended && page.phase !== "settled" && facts(["ended because", ended]),
     !hasResult && tileList(page.kind === "training" ? tiles(page) : paidOrCollected(page)),
   ];
+}
+
+/** Say that the host has stopped a job because of a withdrawal, with a link to the job that follows it. */
+function stoppedNotice({ text, follow_up: next }) {
+  const link = next > 0 && h("a", { id: "follow-up", href: `#job/${next}` }, `Go to job ${next}`);
+  return h("p", { class: "warning" }, `${capitalized(text)}. `, link);
 }
 
 function paidOrCollected(page) {

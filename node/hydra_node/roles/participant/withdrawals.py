@@ -77,6 +77,12 @@ def withdrawn_from(collections: Collections | None, lineage: Lineage) -> set[Row
     return {origin for origin, upload in _uploads_of(lineage, collections).items() if upload.withdrawn}
 
 
+def first_withdrawal(collections: Collections, lineage: Lineage) -> int | None:
+    """Return the Unix time of the earliest withdrawal from a dataset's `lineage` in a host's `collections`, or None."""
+    uploads = _uploads_of(lineage, collections).values()
+    return min((each.withdrawn.time for each in uploads if each.withdrawn), default=None)
+
+
 def _uploads_of(lineage: Lineage, collections: Collections | None) -> dict[RowOrigin, Upload]:
     """Return the upload of each submission in a lineage that one of the `collections` holds."""
     if collections is None or not lineage.origins:

@@ -20,6 +20,7 @@ from hydra_node.protocol.campaigns.coverage import Coverage
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.participant.listing import UNAVAILABLE, kind_of
 from hydra_node.roles.participant.status import CampaignStatus, JobStatus
+from hydra_node.roles.sponsor.jobs.stopped import stopped_by_own_host
 from hydra_node.session.session import Session
 
 
@@ -68,6 +69,8 @@ def _print_job(session: Session, output: Output, status: JobStatus) -> None:
     fields: dict[str, Any] = {"title": None, **output.status_fields(status)}
     del fields["spec"], fields["pay"]
     fields |= _spec_fields(spec) if spec else {"spec": UNAVAILABLE}
+    if stopped := stopped_by_own_host(session, status.number):
+        fields["stopped"] = stopped.describe()
     if status.audits:  # the rate's value plays no part
         del fields["audit_rate"]
     if output.as_json:

@@ -36,7 +36,9 @@ from hydra_node.roles.sponsor.jobs.inputs import (
 from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.price import Quote, parse_reward, quote, warn_of_terms
 from hydra_node.roles.sponsor.jobs.request import JobRequest
+from hydra_node.roles.sponsor.jobs.saved_request import save_request
 from hydra_node.session.node import WalletNode
+from hydra_node.session.own_host import is_hosted_in
 from hydra_node.session.session import Session
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.filesystem import write_private
@@ -99,7 +101,8 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
     if number is None:
         number = session.run(escrow)
     else:
-        warn_of_later_withdrawals(session, inputs, number)
+        if not is_hosted_in(session.config.home, session.host_key):  # whose host replaces such a job by itself
+            warn_of_later_withdrawals(session, inputs, number)
         _save_choices(session, number, request)
         session.run(partial(resume, session, number=number, exporter=exporter))
     return number
@@ -213,6 +216,8 @@ async def _escrow_and_follow(
 def _save_choices(session: Session, number: int, request: JobRequest) -> None:
     """Keep what a request asks for beyond its spec. A repeated request can change early stopping while the job runs."""
     folder = RunFolder.of_job(session.config.home, session.reader, number)
+    if is_hosted_in(session.config.home, session.host_key):
+        save_request(folder, request)
     if request.model != AUTO_MODEL:
         folder.set_named_model()
     if request.early_stopping != folder.stops_early():

@@ -49,6 +49,7 @@ from hydra_node.roles.sponsor.escrow import collect_refund, describe_cancellatio
 from hydra_node.roles.sponsor.jobs import export
 from hydra_node.roles.sponsor.jobs.candidates import open_candidates
 from hydra_node.roles.sponsor.jobs.checkpoints.tracker import POLL_SECONDS, CurveTracker
+from hydra_node.roles.sponsor.jobs.stopped import StopState, stopped_by_own_host
 from hydra_node.roles.sponsor.jobs.trained_model import find_model
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
@@ -244,6 +245,9 @@ async def follow(session: Session, host: Host, report: Listener, number: int, ex
     with hint_at_resuming(client, number, report), power.stay_awake():
         recovery = await recovery_for(client, host, number, report)
         await recovery.run(partial(_serve, session, host, report, number, exporter))
+        if stopped := stopped_by_own_host(session, number):
+            hint = f"; for news, run: {client.command(f'job show {number}')}" * (stopped.state is StopState.WAITING)
+            report(Notice(f"WARNING: {stopped.describe()}{hint}", job=number))
         if exporter is None:
             return
         report(await recovery.run(lambda: asyncio.to_thread(collect_refund, client, number)))

@@ -41,6 +41,13 @@ def load_assessment(home: Path, checkpoint: str) -> Assessment | None:
     return load_record(_record_file(home, "assessments", checkpoint.encode()), Assessment)
 
 
+def forget_examples(home: Path, checkpoint: str) -> None:
+    """Delete the held-out texts that the cached comparison of the weights with the CID `checkpoint` quotes."""
+    assessment = load_assessment(home, checkpoint)
+    if assessment and assessment.examples:
+        save_assessment(home, checkpoint, msgspec.structs.replace(assessment, examples=[]))
+
+
 def save_outcome(home: Path, checkpoint: str, outcome: Outcome) -> None:
     """Save the results on a test set of the trained weights with the CID `checkpoint`, in place of any earlier ones."""
     save_record(_record_file(home, "outcomes", checkpoint.encode()), outcome)

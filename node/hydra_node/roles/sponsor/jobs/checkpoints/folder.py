@@ -78,6 +78,10 @@ class RunFolder:
         """
         save_record(self._file("named-model.json"), True)
 
+    def forget_named_model(self) -> None:
+        """Undo `set_named_model`, for a job that continues one whose sponsor left the model at "auto"."""
+        filesystem.remove(self._file("named-model.json"))
+
     def unmeasured(self, spec: TrainingSpec) -> list[int]:
         """Return the steps of the checkpoints that have not been scored on the held-out rows yet, in ascending order.
 

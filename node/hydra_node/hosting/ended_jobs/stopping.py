@@ -1,0 +1,69 @@
+"""Decide when a host stops a running job that holds a withdrawn item, and clear up after the job that follows it.
+
+Stopping a job costs its trainers some minutes. So the host waits after the first withdrawal, and one stop serves all
+that come meanwhile. The new job holds none of those, and so gets the same time before it can be stopped in turn.
+"""
+
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from hydra_node.chain.bindings.events import JobOpened
+from hydra_node.chain.contracts.lifecycle import job_state, training_terms
+from hydra_node.chain.events.store import EventStore
+from hydra_node.protocol.jobs.certified_head import certified_head_of
+from hydra_node.roles.sponsor.jobs.stopped import (
+    StoppedJob,
+    StopState,
+    last_model_folder,
+    list_stopped_jobs,
+    load_stopped_job,
+)
+from hydra_node.system import filesystem
+
+BATCH_SECONDS = 1800
+"""How long a job goes on after the first withdrawal of one of its items. The rest of the hour is for its audit."""
+
+
+def is_due(withdrawn_at: int | None, now: float) -> bool:
+    """Return whether to stop a job at the Unix time `now`, given the time of the first withdrawal from it, if any."""
+    # A clock that has been set back must not postpone the stop without limit.
+    return withdrawn_at is not None and abs(now - withdrawn_at) >= BATCH_SECONDS
+
+
+def can_train(history: EventStore, number: int) -> bool:
+    """Return whether the job `number` can still take steps. Any other job has ended, or only awaits its audit."""
+    job = job_state(history, number)
+    if job.ended_at or (job.started_at and history.now >= job.work_end):
+        return False
+    return certified_head_of(history, number).step < training_terms(history, number).steps
+
+
+def record_stop(home: Path, history: EventStore, number: int, now: float, *, is_owners: bool) -> None:
+    """Record that the host in `home` is about to cancel a job. A job that is canceled already gets no follow-up."""
+    if not job_state(history, number).canceled_at and load_stopped_job(home, number) is None:
+        state = StopState.WAITING if is_owners else StopState.LEFT_TO_MEMBER
+        StoppedJob(number=number, stopped_at=int(now), state=state).save(home)
+
+
+def clear_up(home: Path, history: EventStore) -> None:
+    """Give up the follow-ups of jobs whose chain is gone, and delete the exports from which no job will start."""
+    jobs = list_stopped_jobs(home)
+    waiting = {each.number for each in jobs if each.state is StopState.WAITING}
+
+    def is_known(number: int) -> bool:
+        return history.latest(JobOpened, job_id=number) is not None
+
+    def is_needed(stopped: StoppedJob) -> bool:
+        # A follow-up that is stopped before its first step needs the same export again.
+        if stopped.number in waiting or stopped.follow_up in waiting:
+            return True
+        later = stopped.follow_up
+        return bool(later) and not (is_known(later) and job_state(history, later).ended_at)
+
+    for stopped in jobs:
+        if not is_known(stopped.number) and stopped.number in waiting:
+            failure = "the network has been restored or repaired since"
+            replace(stopped, state=StopState.FAILED, failure=failure).save(home)
+        if not (is_known(stopped.number) and is_needed(stopped)):
+            filesystem.remove(last_model_folder(home, stopped.number).parent)
