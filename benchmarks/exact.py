@@ -1,6 +1,7 @@
 """Exact training against float32 torch: time, memory and held-out results.
 
     python -m benchmarks.exact --model M --data PATH [--threads N] [--steps N] [--json OUT]
+    python -m benchmarks.exact --model facebook/w2v-bert-2.0 [--repeats N] [--json OUT]
 
 The data determines the task. An archive or folder with one folder of photos for each class, or a CSV file with the
 columns `text` and `label`, trains a classifier in full. A text file, or JSON Lines whose strings are joined, trains a
@@ -12,6 +13,10 @@ fused AdamW, its fastest attention kernel, channels-last convolutions and no mor
 masks move the held-out results more than the arithmetic does, and torch is slow at drawing them. Batch normalization
 is frozen. Memory is the peak resident size of the process. `gradient_error` is the distance of the first gradient
 from float32's, relative to its length.
+
+Without data, the model must be a w2v-BERT. Two of its layers are timed on one thread, beside transformers' own in
+bfloat16 and in float32: the forward pass when they are frozen, and the gradient with LoRA on every linear module. The
+clips are 3 and 25 seconds of random states. Each figure is the CPU time for one layer, without tracing.
 """
 
 import argparse
@@ -37,13 +42,14 @@ import transformers
 from PIL import Image
 from torch.nn import functional
 
-from benchmarks.support import result
+from benchmarks.support import result, speech_encoder
 from harness.exact_trainer import ExactTrainer
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.spec import AdamWSpec
 
 MODE = result.Mode.LOCAL
 SCRATCH = "gpt"
+SPEECH = "wav2vec2-bert"
 UNITS = {"seconds": "s", "memory": "MB", "loss": "nats", "accuracy": ""}
 IMAGE_SUFFIXES = (".jpg", ".jpeg", ".png")
 MAX_TOKENS = 128
@@ -249,7 +255,8 @@ def in_new_process(function, *arguments):
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--model", required=True, help=f"a model's name or folder, or {SCRATCH!r}")
-    parser.add_argument("--data", required=True, type=Path)
+    parser.add_argument("--data", type=Path)
+    parser.add_argument("--repeats", type=int, default=3, help="of each pass of a speech encoder")
     parser.add_argument("--threads", type=int, default=torch.get_num_threads())
     parser.add_argument("--steps", type=int, help="default: depends on the task")
     parser.add_argument("--batch", type=int, help="default: depends on the task")
@@ -259,6 +266,12 @@ def main() -> None:
     parser.add_argument("--json", type=Path)
     options = parser.parse_args()
     MODE.announce()
+    if options.data is None:
+        if options.model == SCRATCH or transformers.AutoConfig.from_pretrained(options.model).model_type != SPEECH:
+            parser.error("--data is required for any model but w2v-BERT")
+        rows = speech_encoder.measure(options.model, options.repeats, options.seed)
+        result.write(options.json, "exact", rows, ("torch", "numba"), model=options.model, threads=1, mode=MODE)
+        return
 
     # This comes first, so that the download and the one-time compilation of the kernels are not timed.
     error = in_new_process(gradient_error, options)
