@@ -205,7 +205,8 @@ FIRST_STEP = 4
 """The number of words among the arguments of an encoded `Map` that come before its first step."""
 
 _PRODUCTS_PER_ELEMENT = 32
-_BAND_BYTES = 1 << 18
+_CACHED_BYTES = 1 << 18  # of a matrix that stays in the second-level cache
+_BAND_BYTES = 1 << 21
 _COLUMN_PANELS = 8  # reduced together when their rows are adjacent in memory
 _MAX_SCATTER_SHARES = 8
 
@@ -389,13 +390,14 @@ def _pack(pack: Pack) -> list[int]:
 
 def _matmul(product: Matmul) -> list[int]:
     left_panels, right_panels = ceil_div(product.rows, LANES), ceil_div(product.columns, LANES)
-    cached_panels = max(2, _BAND_BYTES // (2 * LANES * product.depth))
+    cached_panels = max(2, _CACHED_BYTES // (2 * LANES * product.depth))
     if right_panels <= cached_panels:
         # A small right matrix, as in attention or an adapter, stays in the cache, so the result is written in order.
         band, span = 1, right_panels
     else:
-        # A band of left panels stays in the second-level cache while all right panels pass by.
-        band, span = min(left_panels, cached_panels), TILE_PANELS
+        # Some right panels stay in the second-level cache while a band of left panels passes by, from the third level.
+        bands = ceil_div(left_panels, max(2, _BAND_BYTES // (2 * LANES * product.depth)))
+        band, span = ceil_div(left_panels, bands), TILE_PANELS
     units = product.batch * ceil_div(left_panels, band) * ceil_div(right_panels, span)
     elements = band * span * LANES * LANES * ceil_div(product.depth, _PRODUCTS_PER_ELEMENT)
     arguments = [*product.left, *product.right, *product.result]

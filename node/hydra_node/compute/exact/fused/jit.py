@@ -61,7 +61,7 @@ def _emit_function(function: Any, chain: Chain) -> None:
     builder = ir.IRBuilder(function.append_basic_block())
     table, rows, columns = (Register(builder, argument) for argument in function.args)
     operands = sum(step.action is not Action.COMPUTE for step in chain)
-    entries = [((table + 16 * each).load(WORD), (table + (16 * each + 8)).load(WORD)) for each in range(operands)]
+    entries = [(table.load(WORD, offset=16 * each), table.load(WORD, offset=16 * each + 8)) for each in range(operands)]
     passes = columns // (_INTERLEAVED * LANES)
     with loop(rows) as row:
         addresses = [first + row * row_bytes for first, row_bytes in entries]
@@ -82,17 +82,18 @@ def _emit_steps(chain: Chain, sources: Sequence[Register], vectors: Sequence[Reg
     """Run a chain on some `vectors` of a row, given by their numbers. A `mask` limits the last ones to the row."""
     remaining = iter(sources)
     registers: list[dict[int, Register]] = [{} for _ in vectors]
+    offsets = [vector * VECTOR_BYTES for vector in vectors]
     for step in chain:
         source = sources[0] if step.action is Action.COMPUTE else next(remaining)
-        for values, vector in zip(registers, vectors, strict=True):
+        for values, offset in zip(registers, offsets, strict=True):
             match step.action:
                 case Action.LOAD:
-                    values[step.register] = (source + vector * VECTOR_BYTES).load(INTS, mask)
+                    values[step.register] = (source + offset).load(INTS, mask)
                 case Action.REPEAT:
                     values[step.register] = source
                 case Action.COMPUTE:
                     typed = zip(step.operands, operand_types(step.opcode), strict=True)
                     operands = [values[each].convert("bitcast", VECTOR_TYPES[dtype]) for each, dtype in typed]
-                    values[step.register] = evaluate(step.opcode, operands).as_int()
+                    values[step.register] = evaluate(step.opcode, operands)
                 case Action.STORE:
-                    (source + vector * VECTOR_BYTES).store(values[step.register], mask)
+                    (source + offset).store(values[step.register].as_int(), mask)

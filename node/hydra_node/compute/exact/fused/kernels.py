@@ -34,6 +34,7 @@ from hydra_node.compute.exact.fused.instructions import (
     VECTOR_BYTES,
 )
 from hydra_node.compute.exact.fused.simd import (
+    AMD,
     AVX512,
     FLOATS,
     FOUR_INTS,
@@ -44,10 +45,13 @@ from hydra_node.compute.exact.fused.simd import (
     Register,
     Variable,
     add_pair_products,
+    add_pairs,
+    dot_pairs,
     join,
     kernel,
     loop,
     only_if,
+    stack_vectors,
     switch,
     target_has,
 )
@@ -56,6 +60,10 @@ from hydra_node.compute.exact.weights import Encoding
 
 _COMPACT = [index for index in range(len(ENCODINGS)) if index != PLAIN]
 _WIDE_TILE_ROWS = 4
+_STEP_PAIRS = 3  # the vectors of a block that one pass of the wide product's innermost loop takes
+
+_Dots = dict[tuple[int, int], Variable]
+"""The integer sums of a tile of a product, by row and panel."""
 
 
 def _evaluate(opcode: int, addresses: Sequence[Register], position: Register) -> Register:
@@ -235,11 +243,14 @@ def multiply_panels(
     rows: Register,
     columns: Register,
     depth: Register,
+    upcoming: Register,
+    upcoming_bytes: Register,
 ) -> None:
     """SIMD kernel: compute one tile of a matrix product from quantized operands, and write it to `result` as float32.
 
     The tile holds the dot products of `rows` rows of the packed panel at `left` with `columns` rows of up to
     TILE_PANELS panels at `right`. Each row has `depth` elements, and the tile's rows lie `row_bytes` apart.
+    Meanwhile, the kernel may fetch `upcoming_bytes` at the address `upcoming` into the cache, for a later tile.
     """
     product = _Product(result, row_bytes, left, right, rows, depth)
     done = columns.constant(0)
@@ -248,31 +259,121 @@ def multiply_panels(
         # multiplications, where a narrow one reads 9 for 8.
         is_wide = columns.equals(TILE_PANELS * LANES)
         with only_if(is_wide):
-            _multiply_wide(product)
+            _multiply_wide(product, upcoming, upcoming_bytes)
         done = is_wide.select(TILE_PANELS, done)
     with loop((columns + (LANES - 1)) // LANES, start=done) as panel:
         narrow = product._replace(result=result + panel * VECTOR_BYTES, right=right + panel * product.panel_bytes)
         _multiply_narrow(narrow, columns - panel * LANES)
 
 
-def _multiply_wide(product: _Product) -> None:
+def _multiply_wide(product: _Product, upcoming: Register, upcoming_bytes: Register) -> None:
     """Compute and store the product with TILE_PANELS whole panels.
 
     All tiles use one block of the operands before any uses the next, so that block stays in the first-level cache
-    however deep the product is. The totals wait in the result meanwhile.
+    however deep the product is. The totals wait on the stack meanwhile. In the result, rows that lie a power of two
+    apart would evict each other from that cache.
     """
-    height = _WIDE_TILE_ROWS
-    with loop(product.blocks) as block, loop((product.rows + (height - 1)) // height) as tile:
-        terms = _block_terms(product, block, tile, height, TILE_PANELS)
-        for offset in range(height):
-            row = tile * height + offset
-            with only_if(row < product.rows):
+    height, row_bytes = _WIDE_TILE_ROWS, TILE_PANELS * VECTOR_BYTES
+    tiles = (product.rows + (height - 1)) // height
+    totals, zeros = (stack_vectors(tiles, rows * TILE_PANELS) for rows in (LANES, height))
+    for vector in range(height * TILE_PANELS):
+        zeros.store(tiles.constant(0, FLOATS), offset=vector * VECTOR_BYTES)
+    # A model's weights come from main memory, which keeps up only if they are requested at an even pace.
+    lines_per_tile = upcoming_bytes // (product.blocks * tiles * VECTOR_BYTES) + 1
+    with loop(product.blocks) as index:
+        block = _WideBlock(product, index)
+        with loop(tiles) as tile:
+            with loop(lines_per_tile) as line:
+                (upcoming + ((index * tiles + tile) * lines_per_tile + line) * VECTOR_BYTES).prefetch(2)
+            terms = block.terms(tile)
+            so_far = index.equals(0).select(zeros, totals + tile * (height * row_bytes))
+            for offset in range(height):
+                row = tile * height + offset
+                is_final = index.equals(product.blocks - 1) & (row < product.rows)
+                target = is_final.select(product.result + row * product.row_bytes, totals + row * row_bytes)
                 for panel in range(TILE_PANELS):
-                    target = product.result + row * product.row_bytes + panel * VECTOR_BYTES
-                    with only_if(block.equals(0)):
-                        target.store(tile.constant(0, FLOATS) + terms[offset, panel])
-                    with only_if(block > 0):
-                        target.store(target.load(FLOATS) + terms[offset, panel])
+                    total = so_far.load(FLOATS, offset=offset * row_bytes + panel * VECTOR_BYTES)
+                    target.store(total + terms[offset, panel], offset=panel * VECTOR_BYTES)
+
+
+class _WideBlock:
+    """Emits the products of one block of a left panel with that block of TILE_PANELS right panels.
+
+    Of the four vector units of AMD's processors, only two multiply. The others can take over a third of that work
+    through Winograd's identity (1968), which is exact because a sum of two 12-bit integers fits 16 bits:
+
+        a0 b0 + a1 b1 = (a0 + b1) (a1 + b0) - a0 a1 - b0 b1
+
+    The last two terms depend on only one operand each, so all tiles share them. Using the identity for two of every
+    three vectors gives all four units the same load.
+    """
+
+    def __init__(self, product: _Product, index: Register) -> None:
+        self._panel_bytes = product.panel_bytes
+        self._left = product.left + index * PACKED_BLOCK_BYTES
+        first_right = product.right + index * PACKED_BLOCK_BYTES
+        self._rights = [first_right + self._panel_bytes * panel for panel in range(TILE_PANELS)]
+        self._pairs = minimum(product.pairs - index * (c.BLOCK // 2), c.BLOCK // 2)
+        self._steps = self._pairs // _STEP_PAIRS
+        self._uses_identity = target_has(AMD)
+
+        excesses = [Variable(index.constant(0, INTS)) for _ in range(1 + TILE_PANELS)]
+        if self._uses_identity:
+            with loop(self._steps) as step:
+                for excess, panel in zip(excesses, [self._left, *self._rights], strict=True):
+                    excess.set(excess.get() + dot_pairs(*_two_vectors(panel + _step_offset(step))))
+        left_excess, *self._right_excesses = (excess.get() for excess in excesses)
+        self._left_starts = stack_vectors(index, 1)
+        self._left_starts.store(left_excess * -1)
+
+    def terms(self, tile: Register) -> dict[tuple[int, int], Register]:
+        """Return what the block adds to a tile of some rows, as a vector for each row and panel."""
+        left, starts = (address + tile * (4 * _WIDE_TILE_ROWS) for address in (self._left, self._left_starts))
+        dots = {
+            (row, panel): Variable(starts.load_repeated(INTS, offset=4 * row) - excess)
+            for row in range(_WIDE_TILE_ROWS)
+            for panel, excess in enumerate(self._right_excesses)
+        }
+        # Each of the four tiles fetches a later block of one of the four panels. The left one comes from further away.
+        fetched = (tile < TILE_PANELS).select(
+            self._rights[0] + self._panel_bytes * tile, self._left + PACKED_BLOCK_BYTES
+        )
+        with loop(self._steps) as step:
+            at = _step_offset(step)
+            for vector in range(_STEP_PAIRS):
+                (fetched + at).prefetch(1, offset=PACKED_BLOCK_BYTES + vector * VECTOR_BYTES)
+            if self._uses_identity:
+                self._add_two_vectors(dots, left, at)
+            for vector in range(2 if self._uses_identity else 0, _STEP_PAIRS):
+                self._add_vector(dots, left, at, vector * VECTOR_BYTES)
+        with loop(self._pairs, start=self._steps * _STEP_PAIRS) as pair:
+            self._add_vector(dots, left, pair * VECTOR_BYTES, VECTOR_BYTES)
+        scales = [right.load(FLOATS) for right in self._rights]
+        return {
+            (row, panel): dot.get().to_float() * left.load_repeated(FLOATS, offset=4 * row) * scales[panel]
+            for (row, panel), dot in dots.items()
+        }
+
+    def _add_vector(self, dots: _Dots, left: Register, at: Register, offset: int) -> None:
+        columns = [(right + at).load(INTS, offset=offset) for right in self._rights]
+        for (row, panel), dot in dots.items():
+            dot.set(dot.get() + dot_pairs((left + at).load_repeated(INTS, offset=offset + 4 * row), columns[panel]))
+
+    def _add_two_vectors(self, dots: _Dots, left: Register, at: Register) -> None:
+        columns = [_two_vectors(right + at) for right in self._rights]
+        for (row, panel), dot in dots.items():
+            a0, a1 = ((left + at).load_repeated(INTS, offset=offset + 4 * row) for offset in (0, VECTOR_BYTES))
+            b0, b1 = columns[panel]
+            dot.set(dot.get() + dot_pairs(add_pairs(a0, b1), add_pairs(a1, b0)))
+
+
+def _step_offset(step: Register) -> Register:
+    """Return where the vectors of a step begin within a packed block, whose first vector holds the scales."""
+    return (step * _STEP_PAIRS + 1) * VECTOR_BYTES
+
+
+def _two_vectors(address: Register) -> tuple[Register, Register]:
+    return address.load(INTS), address.load(INTS, offset=VECTOR_BYTES)
 
 
 def _multiply_narrow(product: _Product, width: Register) -> None:
@@ -281,9 +382,8 @@ def _multiply_narrow(product: _Product, width: Register) -> None:
     with loop((product.rows + (height - 1)) // height) as tile:
         totals = [Variable(tile.constant(0, FLOATS)) for _ in range(height)]
         with loop(product.blocks) as block:
-            terms = _block_terms(product, block, tile, height, panels=1)
-            for offset, total in enumerate(totals):
-                total.set(total.get() + terms[offset, 0])
+            for total, term in zip(totals, _narrow_terms(product, block, tile, height), strict=True):
+                total.set(total.get() + term)
         for offset, total in enumerate(totals):
             row = tile * height + offset
             target = product.result + row * product.row_bytes
@@ -294,25 +394,18 @@ def _multiply_narrow(product: _Product, width: Register) -> None:
                     target.store(total.get().as_int(), width.first_lanes())
 
 
-def _block_terms(
-    product: _Product, block: Register, tile: Register, height: int, panels: int
-) -> dict[tuple[int, int], Register]:
-    """Return what one block adds to a tile of `height` rows by some `panels`, as a vector for each row and panel."""
-    panel_bytes = product.panel_bytes
+def _narrow_terms(product: _Product, block: Register, tile: Register, height: int) -> list[Register]:
+    """Return what one block adds to a tile of `height` rows by one panel, as a vector for each row."""
     count = minimum(product.pairs - block * (c.BLOCK // 2), c.BLOCK // 2)
-    left_block = product.left + block * PACKED_BLOCK_BYTES + tile * (4 * height)
-    right_blocks = [product.right + block * PACKED_BLOCK_BYTES + panel_bytes * panel for panel in range(panels)]
-    dots = {(row, panel): Variable(tile.constant(0, INTS)) for panel in range(panels) for row in range(height)}
+    left = product.left + block * PACKED_BLOCK_BYTES + tile * (4 * height)
+    right = product.right + block * PACKED_BLOCK_BYTES
+    dots = [Variable(tile.constant(0, INTS)) for _ in range(height)]
     with loop(count + 1, start=1) as pair:
-        if panels > 1:  # a model's weights come from main memory, so each tile fetches one of the next panels
-            (right_blocks[0] + panel_bytes * (minimum(tile, panels - 1) + panels) + pair * VECTOR_BYTES).prefetch()
-        for panel, right_block in enumerate(right_blocks):
-            columns = (right_block + pair * VECTOR_BYTES).load(INTS)
-            sums = [dots[row, panel].get() for row in range(height)]
-            for row, updated in enumerate(add_pair_products(sums, left_block + pair * VECTOR_BYTES, columns)):
-                dots[row, panel].set(updated)
-    terms = {}
-    for (row, panel), dot in dots.items():
-        left_scale = (left_block + 4 * row).load_repeated(FLOATS)
-        terms[row, panel] = dot.get().to_float() * left_scale * right_blocks[panel].load(FLOATS)
-    return terms
+        columns = (right + pair * VECTOR_BYTES).load(INTS)
+        sums = add_pair_products([dot.get() for dot in dots], left + pair * VECTOR_BYTES, columns)
+        for dot, updated in zip(dots, sums, strict=True):
+            dot.set(updated)
+    return [
+        dot.get().to_float() * left.load_repeated(FLOATS, offset=4 * row) * right.load(FLOATS)
+        for row, dot in enumerate(dots)
+    ]

@@ -277,13 +277,17 @@ def _matmul(words: Words, slots: Words, unit: int) -> None:
     lefts = _place(words, 0, slots) + batch * left_panels * panel_bytes
     rights = _place(words, 2, slots) + batch * right_panels * panel_bytes
     results = _place(words, 4, slots) + 4 * batch * rows * row_stride
+    first_left, end_left = band_index * band, min(left_panels, (band_index + 1) * band)
+    # While a band passes some right panels, each of its panels fetches a share of the next, unless all are cached.
+    share = TILE_PANELS * panel_bytes // (end_left - first_left) if spans > 1 else 0
     for right_panel in range(span_index * span, min(right_panels, (span_index + 1) * span), TILE_PANELS):
         width = min(TILE_PANELS * LANES, columns - right_panel * LANES)
-        for left_panel in range(band_index * band, min(left_panels, (band_index + 1) * band)):
+        for left_panel in range(first_left, end_left):
             height = min(LANES, rows - left_panel * LANES)
             corner = results + VECTOR_BYTES * (left_panel * row_stride + right_panel)
             left, right = lefts + left_panel * panel_bytes, rights + right_panel * panel_bytes
-            kernels.multiply_panels(corner, 4 * row_stride, left, right, height, width, depth)
+            upcoming = right + TILE_PANELS * panel_bytes + (left_panel - first_left) * share
+            kernels.multiply_panels(corner, 4 * row_stride, left, right, height, width, depth, upcoming, share)
 
 
 @_compiled

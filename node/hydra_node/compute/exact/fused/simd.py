@@ -11,7 +11,7 @@ import contextlib
 import inspect
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, final
+from typing import Any, Literal, final
 
 import numpy as np
 from llvmlite import ir
@@ -41,6 +41,8 @@ They take a table of operands, a row count and a column count.
 
 AVX512 = "+avx512bw"
 """The processor feature by which `target_has` recognizes AVX-512 with instructions for int16."""
+AMD = "+sse4a"
+"""The processor feature by which `target_has` recognizes AMD's processors."""
 WEBASSEMBLY = "+simd128"
 """The processor feature by which `target_has` recognizes that the kernels are being compiled for browsers."""
 
@@ -97,9 +99,9 @@ class Register(Expression):
     def _select(self, chosen: Register, otherwise: Register) -> Register:
         return self._emit("select", self.value, chosen.value, otherwise.value)
 
-    def __floordiv__(self, divisor: int) -> Register:
+    def __floordiv__(self, divisor: Register | int) -> Register:
         """Divide a count, which is never negative."""
-        return self._emit("udiv", self.value, self.constant(divisor).value)
+        return self._emit("udiv", self.value, self._like(divisor).value)
 
     def is_nan(self) -> Register:
         return self._emit("fcmp_unordered", "uno", self.value, self.value)
@@ -140,22 +142,30 @@ class Register(Expression):
         mask = ir.Constant(ir.VectorType(_INT32, len(lanes)), list(lanes))
         return self._emit("shuffle_vector", self.value, other.value, mask)
 
-    def load(self, of: Any, mask: Register | None = None) -> Register:
-        """Emit a load of a value of the LLVM type `of` from the address in this register.
+    def _pointer(self, offset: int) -> Any:
+        """Return the address in this register, plus `offset` bytes, as an LLVM pointer.
+
+        An offset that is added here becomes part of the instruction. A sum of integers takes a register in a loop.
+        """
+        pointer = self.builder.inttoptr(self.value, ir.PointerType())
+        return self.builder.gep(pointer, [_INT64(offset)], source_etype=ir.IntType(8)) if offset else pointer
+
+    def load(self, of: Any, mask: Register | None = None, *, offset: int = 0) -> Register:
+        """Emit a load of a value of the LLVM type `of` from `offset` bytes after the address in this register.
 
         With a `mask`, which needs the type INTS, the memory of the other lanes is not touched.
         """
-        pointer = self.builder.inttoptr(self.value, of.as_pointer())
+        pointer = self._pointer(offset)
         if mask is None:
             return Register(self.builder, self.builder.load(pointer, align=1, typ=of))
         return self._call(f"llvm.masked.load.v{LANES}i32.p0", of, pointer, _INT32(4), mask.value, ir.Constant(of, None))
 
-    def store(self, content: Register, mask: Register | None = None) -> None:
-        """Emit a store of `content` to the address in this register.
+    def store(self, content: Register, mask: Register | None = None, *, offset: int = 0) -> None:
+        """Emit a store of `content` to `offset` bytes after the address in this register.
 
         With a `mask`, which needs the type INTS, the memory of the other lanes is not touched.
         """
-        pointer = self.builder.inttoptr(self.value, content.value.type.as_pointer())
+        pointer = self._pointer(offset)
         if mask is None:
             self.builder.store(content.value, pointer, align=4)
         else:
@@ -163,14 +173,13 @@ class Register(Expression):
                 f"llvm.masked.store.v{LANES}i32.p0", ir.VoidType(), content.value, pointer, _INT32(4), mask.value
             )
 
-    def prefetch(self) -> None:
-        """Emit a prefetch of the address in this register into the second-level cache.
+    def prefetch(self, level: Literal[1, 2], *, offset: int = 0) -> None:
+        """Emit a prefetch into the cache of the given `level`, from `offset` bytes after the address in this register.
 
         An invalid address is ignored.
         """
-        pointer = self.builder.inttoptr(self.value, ir.PointerType())
-        reading, second_level, data = _INT32(0), _INT32(2), _INT32(1)
-        self._call("llvm.prefetch.p0", ir.VoidType(), pointer, reading, second_level, data)
+        reading, locality, data = _INT32(0), _INT32(4 - level), _INT32(1)
+        self._call("llvm.prefetch.p0", ir.VoidType(), self._pointer(offset), reading, locality, data)
 
     def first_lanes(self) -> Register:
         """Return a vector mask whose first n lanes are set, where n is the integer in this register."""
@@ -182,9 +191,9 @@ class Register(Expression):
         first = self._emit("insert_element", self.constant(0, INTS).value, word, _INT32(0))
         return first.shuffle(first, [0] * LANES)
 
-    def load_repeated(self, of: Any) -> Register:
-        """Emit a load of one element from the address in this register into all lanes of the vector type `of`."""
-        return self.load(_INT32).broadcast().convert("bitcast", of)
+    def load_repeated(self, of: Any, *, offset: int = 0) -> Register:
+        """Like `load`, but emit a load of one element into all lanes of the vector type `of`."""
+        return self.load(_INT32, offset=offset).broadcast().convert("bitcast", of)
 
     def first_lane(self) -> Register:
         """Return the first element of this vector."""
@@ -209,6 +218,13 @@ class Variable:
     def set(self, content: Register) -> None:
         """Emit an assignment of `content` to the variable."""
         self._builder.store(content.value, self._slot)
+
+
+def stack_vectors(like: Register, count: int) -> Register:
+    """Reserve `count` uninitialized vectors on the stack of the function that has `like`, and return their address."""
+    slot = cgutils.alloca_once(like.builder, ir.ArrayType(INTS, count))
+    slot.align = 4 * LANES
+    return Register(like.builder, like.builder.ptrtoint(slot, WORD))
 
 
 @contextlib.contextmanager
@@ -277,7 +293,7 @@ def add_pair_products(sums: Sequence[Register], factors: Register, columns: Regi
     for feature, name, width in _PAIR_INSTRUCTIONS:
         if target_has(feature):
             return [
-                total + _dot_pairs(name, width, (factors + 4 * row).load_repeated(INTS), columns)
+                total + _dot_pairs(name, width, factors.load_repeated(INTS, offset=4 * row), columns)
                 for row, total in enumerate(sums)
             ]
     # ARM has no dot product of int16. It can multiply a vector by one lane of another and add the widened result
@@ -291,6 +307,18 @@ def add_pair_products(sums: Sequence[Register], factors: Register, columns: Regi
             factor = row_halves.shuffle(row_halves, [2 * row + half] * LANES).convert("sext", INTS)
             totals[row] += column * factor
     return totals
+
+
+def dot_pairs(left: Register, right: Register) -> Register:
+    """Emit the dot product of the two int16 in each lane of `left` with those of `right`. It needs AVX-512."""
+    _, name, width = _PAIR_INSTRUCTIONS[0]
+    return _dot_pairs(name, width, left, right)
+
+
+def add_pairs(left: Register, right: Register) -> Register:
+    """Emit the sums of the two int16 in each lane of `left` with those of `right`."""
+    halves = ir.VectorType(_INT16, 2 * LANES)
+    return (left.convert("bitcast", halves) + right.convert("bitcast", halves)).as_int()
 
 
 def _dot_pairs(instruction: str, width: int, left: Register, right: Register) -> Register:
