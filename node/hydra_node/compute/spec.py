@@ -39,7 +39,7 @@ class _OptimizerSpec(Document, frozen=True, kw_only=True, tag_field="name"):
 
     @property
     def name(self) -> str:
-        """The optimizer's name in a spec: "sgd", "adamw" or "muon"."""
+        """The optimizer's name in a spec: "sgd", "adamw", "muon" or "block-muon"."""
         return str(self.__struct_config__.tag)
 
 
@@ -64,7 +64,14 @@ class MuonSpec(AdamWSpec, frozen=True, kw_only=True, tag="muon"):
     """
 
 
-OptimizerSpec = SgdSpec | AdamWSpec | MuonSpec
+class BlockMuonSpec(MuonSpec, frozen=True, kw_only=True, tag="block-muon"):
+    """The settings of Muon for a model that also trains new layers, as a training spec states them.
+
+    It updates every matrix but those of the output layer, in blocks as narrow as a LoRA adapter.
+    """
+
+
+OptimizerSpec = SgdSpec | AdamWSpec | MuonSpec | BlockMuonSpec
 
 
 class Provenance(Document, frozen=True, kw_only=True):

@@ -18,6 +18,7 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel, Model
 from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, TrainState
+from hydra_node.compute.engine.state_cache import StateCache
 from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec
@@ -82,7 +83,14 @@ def take_step(model: Model, samples: SampleSource, state: TrainState) -> float:
 
 
 def train_alone(
-    ipfs: IpfsClient, spec: TrainingSpec, folder: Path, threads: int, report: Listener, *, should_stop: Observer
+    ipfs: IpfsClient,
+    spec: TrainingSpec,
+    folder: Path,
+    threads: int,
+    report: Listener,
+    *,
+    should_stop: Observer,
+    states: StateCache | None = None,
 ) -> TrainState:
     """Train a whole job on this machine, and return its last state. The job's program runs without a sandbox.
 
@@ -95,6 +103,7 @@ def train_alone(
         threads: The CPU threads that compute.
         report: Receives the progress.
         should_stop: Sees the first state and each later one, and says whether to end there. It may use the model.
+        states: Keeps the results of the model's frozen layers for each sample.
 
     Raises:
         InsufficientMemoryError: The model does not fit on this machine.
@@ -103,7 +112,7 @@ def train_alone(
     saved = KeptCheckpoints(folder / RESUME_FOLDER)
     program = open_program(ipfs, spec)
     samples, _ = open_samples(ipfs, program).split(spec)
-    model = profiler.build_model_within_memory(program, vectors=STATE_VECTORS + 1, threads=threads)
+    model = profiler.build_model_within_memory(program, vectors=STATE_VECTORS + 1, threads=threads, states=states)
     state = _load(saved, model)
     if state.step:
         report(Note(f"resuming after step {state.step:,}"))

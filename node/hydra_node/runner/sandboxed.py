@@ -5,9 +5,11 @@ time.
 """
 
 import contextlib
+import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 from typing import NamedTuple
 
 from hydra_node.compute.data.sampler import Indices
@@ -16,6 +18,7 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.manifest import MicroBatch, ProgramManifest
 from hydra_node.compute.engine.model import FlatModel, Gradient, load_executor
 from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.state_cache import STATES_FOLDER, StateCache
 from hydra_node.compute.engine.throttle import Throttle
 from hydra_node.compute.exact import devices
 from hydra_node.compute.exact.execution import CPU, Executor, cancellation_check
@@ -85,8 +88,9 @@ def load_weights(device: str, threads: int, cpu_limit: float, spare_bytes: int) 
 
     `WorkerOptions` and `FlatModel` explain the arguments.
     """
+    states = StateCache(Path(tempfile.gettempdir(), STATES_FOLDER))  # the sandbox's own folder, which ends with it
     with report_disk_errors():
-        _kept.executor = load_executor(_kept.program, device, threads)
+        _kept.executor = load_executor(_kept.program, device, threads, states)
     _kept.threads = threads
     _kept.cpu_limit = cpu_limit
     _kept.spare_bytes = spare_bytes

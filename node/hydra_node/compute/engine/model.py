@@ -13,6 +13,7 @@ from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.manifest import MicroBatch, ProgramLayout
 from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.state_cache import CachingExecutor, StateCache
 from hydra_node.compute.exact import devices, execution
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE
 from hydra_node.compute.exact.graph import Array
@@ -140,7 +141,14 @@ class FlatModel(Model):
         self._state = program.unflatten(parameters, "state/")
 
     @classmethod
-    def of(cls, program: Program, device: str = "cpu", threads: int = 1, free_bytes: float = math.inf) -> Self:
+    def of(
+        cls,
+        program: Program,
+        device: str = "cpu",
+        threads: int = 1,
+        free_bytes: float = math.inf,
+        states: StateCache | None = None,
+    ) -> Self:
         """Load a job's initial weights into this process, and return a model that computes gradients with them.
 
         Args:
@@ -148,12 +156,13 @@ class FlatModel(Model):
             device: "cpu" or "opencl:N". The CPU takes over from a device that fails; see `exact.devices`.
             threads: The CPU threads to use.
             free_bytes: The memory that is left once the program is loaded. See `spare_memory`.
+            states: Keeps the results of the model's frozen layers for each sample, which changes no bit.
 
         Raises:
             SelfTestError: This machine's arithmetic is wrong.
             HydraError: The weights do not match the graphs.
         """
-        executor = load_executor(program, device, threads)
+        executor = load_executor(program, device, threads, states)
         return cls(program, program.read_parameters(), executor, threads, spare_memory(threads, free_bytes))
 
     @property
@@ -234,10 +243,11 @@ def spare_memory(threads: int, free_bytes: float = math.inf) -> int:
     return int(min((threads - 1) * MAX_THREAD_BYTES, free_bytes / 2))
 
 
-def load_executor(program: Program, device: str, threads: int) -> execution.Executor:
+def load_executor(program: Program, device: str, threads: int, states: StateCache | None = None) -> execution.Executor:
     """Load a job's frozen weights, and return an executor for its graphs on a `device` that passes the self-test."""
-    cache_weights = program.manifest.cache_weights
-    return devices.tested_executor(program.read_frozen(), device, threads, cache_weights=cache_weights)
+    frozen = program.read_frozen()
+    executor = devices.tested_executor(frozen, device, threads, cache_weights=program.manifest.cache_weights)
+    return CachingExecutor(executor, frozen, states) if states and frozen else executor
 
 
 def add_gradients(size: int, terms: Iterable[Gradient]) -> Gradient:

@@ -17,9 +17,11 @@ from numpy.typing import NDArray
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.engine.frozen_stage import split_graph
 from hydra_node.compute.engine.manifest import ProgramLayout, split_into_micro_batches
 from hydra_node.compute.engine.model import FlatModel, Model
 from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.state_cache import StateCache
 from hydra_node.compute.exact.backends import memory_bytes
 from hydra_node.compute.exact.graph import Graph
 from hydra_node.compute.exact.weights import Encoding
@@ -131,7 +133,13 @@ def check_memory(spec: EngineSpec, memory_limit: int | None, vectors: int = TRAI
 
 
 def build_model_within_memory(
-    program: Program, device: str = "cpu", memory_limit: int | None = None, *, vectors: int = VECTORS, threads: int = 1
+    program: Program,
+    device: str = "cpu",
+    memory_limit: int | None = None,
+    *,
+    vectors: int = VECTORS,
+    threads: int = 1,
+    states: StateCache | None = None,
 ) -> FlatModel:
     """Load an untrusted program as a model, like `FlatModel.of`, after checking that its longest samples fit in memory.
 
@@ -141,7 +149,7 @@ def build_model_within_memory(
         InsufficientMemoryError: The program does not fit. Nothing has been allocated.
     """
     free_bytes = check_memory(program.spec, memory_limit, vectors, working_bytes(program))
-    return FlatModel.of(program, device, threads, free_bytes)
+    return FlatModel.of(program, device, threads, free_bytes, states)
 
 
 PHONE_TAB_BYTES = 700_000_000
@@ -271,6 +279,13 @@ def _hidden_work(program: ProgramLayout, batch: Samples) -> float:
 def _highest_rate(program: ProgramLayout) -> float:
     """Return the operations for each unit of stated cost, in the bucket that understates its cost most."""
     return max(program.gradient_operations(bucket.length) / bucket.cost for bucket in program.manifest.buckets)
+
+
+def frozen_share(program: Program) -> float:
+    """Return the fraction of a gradient's work that a machine saves if it has kept the frozen layers' results."""
+    buckets = program.manifest.buckets
+    stages = split_graph(program.graphs[buckets[len(buckets) // 2].length].gradient, program.manifest.encodings)
+    return stages.frozen_share if stages else 0.0
 
 
 def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:

@@ -24,12 +24,16 @@ MAX_RANK = 64
 _MIN_WIDTH = 64
 # Each matrix takes a fixed time, and a few copies of itself. A stranger's program must not multiply either at will.
 _MAX_MATRICES, _MAX_ELEMENTS = 2048, 1 << 20
-_ADAPTER_NAME = "lora_"
+_ADAPTER_NAME, _OUTPUT_NAME = "lora_", "lm_head"
 _DOWN_PROJECTION_NAME, _DOWN_PROJECTION_FACTOR = "lora_A", 3.0
 _COEFFICIENTS = (3.4445, -4.7750, 2.0315)
 _ITERATIONS = 5
 _UPDATE_RMS = 0.2  # that of a typical AdamW update at a learning rate of 1 (Liu et al. 2025, arXiv 2502.16982)
 _MIN_NORM = 1e-7
+
+WHOLE = slice(None)
+Block = tuple[str, tuple[slice, slice]]
+"""The name of a matrix, and some of its rows and columns."""
 
 
 def select_matrices(shapes: Mapping[str, tuple[int, ...]]) -> list[str]:
@@ -40,6 +44,20 @@ def select_matrices(shapes: Mapping[str, tuple[int, ...]]) -> list[str]:
     matrices = {name: shape for name, shape in shapes.items() if _ADAPTER_NAME in name and len(shape) == 2}
     low_rank = [name for name, shape in matrices.items() if min(shape) <= MAX_RANK and max(shape) >= _MIN_WIDTH]
     return [name for name in low_rank if math.prod(shapes[name]) <= _MAX_ELEMENTS][:_MAX_MATRICES]
+
+
+def select_blocks(shapes: Mapping[str, tuple[int, ...]]) -> list[Block]:
+    """Return the parts of parameters whose updates `block-muon` orthogonalizes, given the `shapes` of all by name.
+
+    Each matrix is cut across its shorter side into blocks of up to MAX_RANK, so that the work for each parameter stays
+    that of an adapter. An output layer gets AdamW's update, since its rare classes must not move like the common ones.
+    """
+    blocks: list[Block] = []
+    for name, shape in shapes.items():
+        if len(shape) == 2 and _OUTPUT_NAME not in name and _MIN_WIDTH <= max(shape) <= _MAX_ELEMENTS // MAX_RANK:
+            cuts = [slice(start, start + MAX_RANK) for start in range(0, min(shape), MAX_RANK)]
+            blocks += [(name, (cut, WHOLE) if shape[0] <= shape[1] else (WHOLE, cut)) for cut in cuts]
+    return blocks[:_MAX_MATRICES]
 
 
 def rate_factor(name: str) -> float:

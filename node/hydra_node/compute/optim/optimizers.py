@@ -12,7 +12,7 @@ import numpy as np
 import numpy.typing as npt
 
 from hydra_node.compute.optim import loops, muon
-from hydra_node.compute.spec import AdamWSpec, EngineSpec, MuonSpec, OptimizerSpec, SgdSpec
+from hydra_node.compute.spec import AdamWSpec, BlockMuonSpec, EngineSpec, MuonSpec, OptimizerSpec, SgdSpec
 
 Vector = npt.NDArray[np.float32]
 Shapes = Mapping[str, tuple[int, ...]]
@@ -96,9 +96,13 @@ class Optimizer:
         lookahead = self.slots["mean"] * np.float32(settings.beta1) + gradient * np.float32(1.0 - settings.beta1)
         vectors = (parameters, decayed, lookahead, self.slots["square"])
         weights, starts, directions, squares = (unflatten(each, self.shapes) for each in vectors)
-        for name in muon.select_matrices(self.shapes):
-            direction = muon.orthogonalize(muon.equalize(directions[name], squares[name], settings.eps))
-            weights[name][:] = starts[name] - direction * np.float32(lr * muon.rate_factor(name))
+        if isinstance(settings, BlockMuonSpec):
+            blocks = muon.select_blocks(self.shapes)
+        else:
+            blocks = [(name, (muon.WHOLE, muon.WHOLE)) for name in muon.select_matrices(self.shapes)]
+        for name, part in blocks:
+            direction = muon.orthogonalize(muon.equalize(directions[name][part], squares[name][part], settings.eps))
+            weights[name][part] = starts[name][part] - direction * np.float32(lr * muon.rate_factor(name))
 
 
 def build(spec: EngineSpec, shapes: Shapes) -> Optimizer:

@@ -1,7 +1,7 @@
 """Express torch's ATen operators in the few primitive operators of a graph. This translation is called *lowering*.
 
 Each function takes the arguments of the ATen operator that it is registered for, with a `Value` in place of each
-tensor. `registry` has the tables, and `pointwise`, `reductions`, `shapes`, `indexing`, `layers`, `windows` and
+tensor. `registry` has the tables, and `pointwise`, `reductions`, `shapes`, `indexing`, `layers`, `windows`, `ctc` and
 `randomness` fill them. The tracer handles `dtype=`, in-place variants and torch's own decompositions.
 
 To support another operator, add a function to the module of its kind, and a case to
@@ -9,7 +9,7 @@ To support another operator, add a function to the module of its kind, and a cas
 `pointwise`.
 """
 
-from hydra_node.compute.exact.lowering import indexing, layers, pointwise, reductions, shapes, windows
+from hydra_node.compute.exact.lowering import ctc, indexing, layers, pointwise, reductions, shapes, windows
 from hydra_node.compute.exact.lowering.registry import FACTORIES, OPERATORS, VIEWS
 
-__all__ = ["FACTORIES", "OPERATORS", "VIEWS", "indexing", "layers", "pointwise", "reductions", "shapes", "windows"]
+__all__ = ["FACTORIES", "OPERATORS", "VIEWS", "ctc", "indexing", "layers", "pointwise", "reductions", "shapes", "windows"]

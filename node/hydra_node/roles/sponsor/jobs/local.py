@@ -17,6 +17,7 @@ from filelock import FileLock, Timeout
 
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import InvalidStateError, TrainState, checkpoint_buffers
+from hydra_node.compute.engine.state_cache import STATES_FOLDER, StateCache
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec, parse
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
@@ -88,7 +89,8 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
             with _locked(folder), report_if_canceled(report, hint):
                 spec = _first_spec(folder, planned.spec)
                 plan_report.report_local_plan(request, planned._replace(spec=spec), report, threads)
-                train = partial(_train, ipfs, planned._replace(spec=spec), folder, threads, report)
+                states = StateCache(session.config.home / STATES_FOLDER)
+                train = partial(_train, ipfs, planned._replace(spec=spec), folder, threads, report, states=states)
                 trained = await run_stoppable(partial(train, stops_early=request.early_stopping))
                 exported = await _export(ipfs, trained, out, inputs.pseudonyms, report)
             filesystem.discard(folder)
@@ -99,7 +101,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
 
 
 def _train(
-    ipfs: IpfsClient, planned: JobPlan, path: Path, threads: int, report: Listener, *, stops_early: bool
+    ipfs: IpfsClient, planned: JobPlan, path: Path, threads: int, report: Listener, *, stops_early: bool, states: StateCache
 ) -> TrainedModel:
     """Train in the folder `path`, measure checkpoints on the way, and return the best. Blocking."""
     spec = planned.spec
@@ -124,7 +126,8 @@ def _train(
 
     if validation.samples and not folder.curve().points:  # without the scores so far, a run cannot find its best step
         filesystem.discard(path / RESUME_FOLDER)
-    last = train_alone(ipfs, spec, path, threads, report, should_stop=should_stop)
+    train = partial(train_alone, ipfs, spec, threads=threads, report=report, states=states)
+    last = train(path, should_stop=should_stop)
     if last.step < spec.steps:
         report(Note(f"stopped early, {NO_IMPROVEMENT}; --no-early-stopping takes all steps"))
     curve = folder.curve()
@@ -133,7 +136,7 @@ def _train(
         checkpoint = _store(ipfs, spec, last) if step == last.step else store_kept(ipfs, spec, folder.checkpoints, step)
     except InvalidStateError:
         report(Note(f"the best checkpoint, of step {step:,}, is missing or damaged, and is being recomputed"))
-        again = train_alone(ipfs, spec, path / "again", threads, report, should_stop=lambda _, at: at.step == step)
+        again = train(path / "again", should_stop=lambda _, at: at.step == step)
         checkpoint = _store(ipfs, spec, again)
     return TrainedModel(None, spec, checkpoint, validation=validation, step=step, curve=curve)
 
