@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Sequence
 
-from hydra_node.evaluation.orthography import Orthography
 from hydra_node.evaluation.transcripts import Errors, count_character_errors, count_word_errors
+from hydra_node.models.speech.orthography import Orthography
 
 
 def word_error(references: Sequence[str], hypotheses: Sequence[str]) -> float:

@@ -256,6 +256,7 @@ class Plan(Event, frozen=True, kw_only=True):
         samples_per_s: The training speed of one core of this machine, on which the estimated times rest.
         baseline: The best cheap model, if the task has one: its `method`, its `metric` and its cross-validated `score`.
         larger_models: For speech, the larger models by name, smallest first, with their time relative to this one's.
+        variants: For speech, the usual ways to train on the data, with their `model`, `is_quick` and `relative_cost`.
         predicted: The names of the columns that the model learns to predict.
         appendix: Lines on everything else that the plan has decided or estimated, such as traffic and audits.
         rate_wei: The pay for each sample that validators certify.
@@ -278,6 +279,7 @@ class Plan(Event, frozen=True, kw_only=True):
     samples_per_s: float
     baseline: dict[str, Any] | None = None
     larger_models: dict[str, float] = {}
+    variants: list[dict[str, Any]] = []
     predicted: tuple[str, ...] = ()
     appendix: str = ""
     rate_wei: int | None = None

@@ -205,9 +205,13 @@ class PlanJob(PageAction, tag="plan"):
         return load_record(self._snapshot_file(folder), dict[int, str]) or {}
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
-        return {"plan": msgspec.to_builtins(client.plan_job(self._request(client, folder, AUTO_MODEL, None)))}
+        return {
+            "plan": msgspec.to_builtins(
+                client.plan_job(self._request(client, folder, AUTO_MODEL, TrainingOptions(min_trainers=1)))
+            )
+        }
 
-    def _request(self, client: Client, folder: Path, model: str, epochs: float | None) -> JobRequest:
+    def _request(self, client: Client, folder: Path, model: str, training: TrainingOptions) -> JobRequest:
         files = sorted(map(str, (folder / FILES / "data").glob("*")))
         if not (files or self.campaigns):
             raise HydraError("choose a collection or a file first")
@@ -221,7 +225,7 @@ class PlanJob(PageAction, tag="plan"):
             columns=self.columns.to_options() if files else ReadOptions(),
             model=model,
             title=self.title,
-            training=TrainingOptions(epochs=epochs, min_trainers=1),
+            training=training,
             request_id=self.request_id,
         )
 
@@ -235,10 +239,12 @@ class StartJob(PlanJob, tag="train"):
 
     opens_job = keeps_files = True
     model: Annotated[str, msgspec.Meta(pattern=rf"^({AUTO_MODEL}|openai/whisper-[\w-]+)$")] = AUTO_MODEL
+    quick: bool = False
     epochs: float | None = None
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
-        return {"job": client.create_job(self._request(client, folder, self.model, self.epochs)).number}
+        training = TrainingOptions(quick=self.quick, epochs=self.epochs, min_trainers=1)
+        return {"job": client.create_job(self._request(client, folder, self.model, training)).number}
 
 
 class StartVolunteer(PageAction, tag="volunteer"):

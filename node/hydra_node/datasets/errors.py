@@ -6,7 +6,7 @@ from hydra_node.system import terminal
 
 SUPPORTED_TASKS = (
     "text or image classification, language modeling and chat, "
-    "transcription with Whisper, or classification and regression on tables"
+    "transcription, or classification and regression on tables"
 )
 """What jobs can train, for the errors that refuse anything else."""
 

@@ -24,7 +24,9 @@ def feature_shape(columns: Sequence[Column]) -> tuple[int, ...]:
         InvalidDataError: There are no inputs, or they have no fixed size, like texts and recordings.
     """
     if any(column.kind == "audio" for column in with_role(columns, "input")):
-        raise InvalidDataError("recordings have no fixed size", remedy="train Whisper on them")
+        raise InvalidDataError(
+            "recordings have no fixed size", remedy="omit --model, or name a w2v-BERT or Whisper model"
+        )
     shapes = [_shape(column) for column in with_role(columns, "input")]
     if not shapes or not all(shapes):
         raise InvalidDataError(

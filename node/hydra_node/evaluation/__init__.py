@@ -10,8 +10,8 @@ four times:
 4. On a test set, which `holdout` reads, `comparison` scores any exports by class and by `groups`.
 
 The last two run exported folders through `predictions`, so their scores are those that a user of the export gets.
-`transcripts` counts the errors of speech models. `results` holds the findings as plain data, and `validation_text` and
-`outcome_text` put them into words.
+`transcripts` counts the errors of speech models, and `decoding` fits their n-gram models.
+`results` holds the findings as plain data, and `validation_text` and `outcome_text` put them into words.
 
 To add a metric, extend `metrics.Metric` and `predictions.metric_of`. Start reading at `assessment`.
 """

@@ -21,6 +21,7 @@ from hydra_node.evaluation.results import Validation
 from hydra_node.events import with_progress
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, decode_recipe
 
 _FURTHER_ROWS = 100
 
@@ -54,8 +55,13 @@ class HeldOutRows:
         if self.validation.positions:
             samples = with_progress(self._samples(), len(rows), stage)
             return predict_samples(folder, self.recipe, samples, generations=generations)
-        read = with_progress(self.data.read(rows), len(rows), stage)
-        return predict(folder, self.recipe, read, generations=generations)
+        recipe = decode_recipe((folder / RECIPE_FILE).read_bytes())  # a baseline may be another kind of model
+        assert not isinstance(recipe, ModuleRecipe)
+        return predict(folder, recipe, self.read(stage), generations=generations)
+
+    def read(self, stage: str) -> Iterator[Row]:
+        """Yield the held-out rows of the sponsor's dataset, and report the progress of that `stage`."""
+        return with_progress(self.data.read(self.validation.rows), len(self.validation.rows), stage)
 
     def predict_other_classes(self, folder: Path) -> list[Prediction]:
         """Return a classifier's answers for some rows of other classes than that of the first held-out row.

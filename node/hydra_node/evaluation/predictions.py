@@ -18,15 +18,14 @@ from hydra_node.datasets import audio
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.evaluation.metrics import UNSCORED, Metric, Prediction, predict_label
-from hydra_node.evaluation.orthography import Orthography
-from hydra_node.evaluation.transcripts import count_character_errors
+from hydra_node.evaluation.transcripts import score_transcripts
 from hydra_node.models import builtin
 from hydra_node.models.draft import IGNORE_INDEX
 from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel
-from hydra_node.models.exported.inferred_recipe import adapt_recognizer
 from hydra_node.models.exported.ngrams import MAX_NGRAM_CHARACTERS
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import NetworkRecipe, Task, TransformersRecipe
+from hydra_node.models.speech import recognizers
 
 _BATCH_ROWS = 64
 _BATCH_VALUES = 512  # the tokens that a classifier reads at once. A photo exceeds this, and runs alone
@@ -162,10 +161,10 @@ def _run_transformers(
 ) -> list[Prediction]:
     from hydra_node.compute.pretrained import translate_library_errors  # importing transformers takes seconds
 
-    if recipe.task is Task.TRANSCRIPTION:
-        model = _load_transformers(folder, recipe)
+    if kind := recognizers.kind_of(recipe):
+        transcribe = kind.load(folder)
         with translate_library_errors("transcribe the rows"):
-            return list(_transcribe(model, folder, recipe, rows))
+            return _score_speech(transcribe, clips_of(recipe, rows))
     with _open_runner(folder, recipe) as runner:
         if recipe.task.generates:
             return runner.score_texts(([*runner.encode(row)] for row in rows), generations)
@@ -199,24 +198,20 @@ def _open_runner(folder: Path, recipe: TransformersRecipe) -> Iterator["_Runner"
         yield _Runner(preprocessor, preprocessor.prepare())
 
 
-def _transcribe(model: Any, folder: Path, recipe: TransformersRecipe, rows: Iterable[Row]) -> Iterator[Prediction]:
-    """Score what the model writes by itself. Its loss, given the true earlier words, would hide that it rambles."""
-    from hydra_node.models.exported.recognizer import transcribe
-    from hydra_node.models.huggingface.tasks import whisper
-
+def clips_of(recipe: KnownRecipe, rows: Iterable[Row]) -> Iterator[tuple[Any, str]]:
+    """Yield the waveform and the transcript of each row of a speech model's data."""
     [recording] = with_role(recipe.columns, "input")
     [transcript] = with_role(recipe.columns, "completion")
-    processor = whisper.load_processor(model, folder)
-    adapt_recognizer(model, processor)
-    remaining = iter(rows)
-    pairs: list[tuple[str, str]] = []
-    while batch := list(islice(remaining, _BATCH_ROWS)):
-        sounds = [audio.to_waveform(row[recording.name]) for row in batch]
-        truths = [row[transcript.name] or "" for row in batch]
-        pairs += zip(truths, transcribe(model.float(), processor, sounds), strict=True)
-    orthography = Orthography.of(said for said, _ in pairs)
-    for said, written in pairs:
-        yield Prediction(*count_character_errors(said, written, orthography), written, said)
+    return ((audio.to_waveform(row[recording.name]), row[transcript.name] or "") for row in rows)
+
+
+def _score_speech(transcribe: recognizers.Transcriber, clips: Iterator[tuple[Any, str]]) -> list[Prediction]:
+    """Score what the model writes by itself. Its loss, given the true earlier words, would hide that it rambles."""
+    truths, written = [], []
+    while batch := list(islice(clips, _BATCH_ROWS)):
+        truths += [truth for _, truth in batch]
+        written += transcribe([sound for sound, _ in batch])
+    return score_transcripts(truths, written)
 
 
 @dataclass(frozen=True)

@@ -58,6 +58,8 @@ class Validation(msgspec.Struct, frozen=True, kw_only=True):
         baseline_predictions: The baseline's prediction for each of `rows`, from a fit that has not seen them.
         baseline_model: The baseline that is fitted on all rows, as the contents of its exported file.
         may_export_baseline: Whether the sponsor has left the choice of the model to Hydra.
+        written: For speech, the lines of the written texts, in the model's letters. They are never published.
+        written_digest: A hash of those texts, by which two jobs on the same recordings differ.
     """
 
     samples: int = 0
@@ -73,6 +75,8 @@ class Validation(msgspec.Struct, frozen=True, kw_only=True):
     baseline_predictions: tuple[Prediction, ...] = ()
     baseline_model: bytes = b""
     may_export_baseline: bool = False
+    written: tuple[str, ...] = ()
+    written_digest: str = ""
 
 
 class Example(msgspec.Struct, frozen=True):
@@ -125,6 +129,26 @@ class Slice(msgspec.Struct, frozen=True):
     reference_words: WordScore | None = None
 
 
+class Decoding(msgspec.Struct, frozen=True, kw_only=True):
+    """How a speech model's export uses its n-gram model, and what that gains on the held-out clips.
+
+    Attributes:
+        weight: The power with which the n-gram model's probabilities count.
+        bonus: What each written letter adds to the logarithm of a text's probability.
+        uses_written: Whether the n-grams include those of the written texts.
+        error_alone: The character error without an n-gram model.
+        error_with_transcripts: That with the n-grams of the training transcripts.
+        error_with_written: That with those of the written texts too, if the job has any.
+    """
+
+    weight: float
+    bonus: float
+    uses_written: bool
+    error_alone: float
+    error_with_transcripts: float
+    error_with_written: float | None = None
+
+
 class Assessment(msgspec.Struct, frozen=True, kw_only=True):
     """How a trained model compares with the baseline, on the rows that its job has held out.
 
@@ -141,6 +165,8 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
         classes: For a classifier, the results of each class, the weakest first.
         caveats: What limits the meaning of these scores, as clauses for the sponsor.
         examples: A few texts that both models have written. They quote the data, so no export contains them.
+        decoding: For a speech model with an n-gram model, how that is used.
+        free_model: The published model that was scored as the untrained one, if it is not the job's own base model.
     """
 
     metric: Metric
@@ -155,6 +181,8 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
     classes: list[Slice] = []
     caveats: list[str] = []
     examples: list[Example] = []
+    decoding: Decoding | None = None
+    free_model: str = ""
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):

@@ -11,9 +11,9 @@ from scipy import stats
 
 from hydra_node.evaluation.groups import SliceRows
 from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction, Verdict
-from hydra_node.evaluation.orthography import Orthography
 from hydra_node.evaluation.results import Slice, WordScore
 from hydra_node.evaluation.transcripts import count_word_errors, repeats_itself
+from hydra_node.models.speech.orthography import Orthography
 
 CONFIDENCE = 0.95
 SIGNIFICANCE = 1 - CONFIDENCE

@@ -6,14 +6,12 @@ cuts a Gujarati or Hindi word into its consonants, and hides every wrong vowel o
 """
 
 import re
-import unicodedata
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from hydra_node.evaluation.orthography import JOINT, Orthography
+from hydra_node.evaluation.metrics import Prediction
+from hydra_node.models.speech.orthography import JOINT, Orthography, is_unspaced
 
-_UNSPACED_SCRIPTS = ("CJK ", "HIRAGANA ", "KATAKANA", "THAI ", "LAO ", "KHMER ", "MYANMAR ", "TAI ", "NEW TAI ", "YI ")
-"""How the names of letters begin in scripts without spaces between words."""
 _REPETITION = re.compile(r"(.{1,100}?)\1{2,}")
 _MIN_LOOP_CHARACTERS = 16
 
@@ -48,6 +46,13 @@ def count_character_errors(reference: str, hypothesis: str, orthography: Orthogr
     return _count(reference, hypothesis, orthography, _character_errors)
 
 
+def score_transcripts(references: Sequence[str], hypotheses: Iterable[str]) -> list[Prediction]:
+    """Return the character errors of each of a model's transcripts, the `hypotheses`, given the true ones."""
+    orthography = Orthography.of(references)
+    pairs = zip(references, hypotheses, strict=True)
+    return [Prediction(*count_character_errors(said, written, orthography), written, said) for said, written in pairs]
+
+
 def repeats_itself(reference: str, hypothesis: str) -> bool:
     """Return whether a model has fallen into a loop: it has written something three times in a row that was not said.
 
@@ -80,7 +85,7 @@ def _spell(words: list[str], others: list[str]) -> str:
 
 
 def _word_errors(*texts: str) -> Errors:
-    said, written = ("".join(f" {each}" if _is_unspaced(each) else each for each in text) for text in texts)
+    said, written = ("".join(f" {each}" if is_unspaced(each) else each for each in text) for text in texts)
     import jiwer  # of the sponsor extra, which a host does not need in order to screen sentences
 
     alignment = jiwer.process_words(said, written)
@@ -88,12 +93,8 @@ def _word_errors(*texts: str) -> Errors:
 
 
 def _character_errors(*texts: str) -> Errors:
-    said, written = (re.sub(r" (?=(.))", lambda space: "" if _is_unspaced(space[1]) else " ", text) for text in texts)
+    said, written = (re.sub(r" (?=(.))", lambda space: "" if is_unspaced(space[1]) else " ", text) for text in texts)
     import jiwer
 
     alignment = jiwer.process_characters(said, written)
     return Errors(alignment.substitutions + alignment.deletions + alignment.insertions, len(said))
-
-
-def _is_unspaced(character: str) -> bool:
-    return character.isalpha() and unicodedata.name(character, "").startswith(_UNSPACED_SCRIPTS)

@@ -2,7 +2,7 @@
 
 from hydra_node.evaluation.curve import PATIENCE, CurvePoint, ValidationCurve
 from hydra_node.evaluation.metrics import Estimate, Metric, Verdict
-from hydra_node.evaluation.results import Assessment, Baseline, Slice, WordScore
+from hydra_node.evaluation.results import Assessment, Baseline, Decoding, Slice, WordScore
 from hydra_node.events import Validated
 from hydra_node.system.terminal import pluralize, preview_text
 
@@ -104,9 +104,23 @@ def describe_assessment(assessment: Assessment) -> list[str]:
     lines.append(f"{reference} on the same rows: {metric} {metric.format_value(change.reference.value)}")
     if assessment.voices:
         lines[1:] = _describe_voices(assessment.voices, voices)
+    if assessment.free_model:
+        lines.append(f"the untrained model is {assessment.free_model}, as it is published")
+    if assessment.decoding and not assessment.exports_baseline:
+        lines += _describe_decoding(assessment.decoding)
     if baseline:
         lines.append(f"baseline, cross-validated: {describe_baseline(baseline)}")
     return lines + [f"warning: {each}" for each in assessment.caveats]
+
+
+def _describe_decoding(decoding: Decoding) -> list[str]:
+    show = Metric.CHARACTER_ERROR.format_value
+    lines = [f"without its n-grams, as in a plain pipeline, the character error is {show(decoding.error_alone)}"]
+    if decoding.error_with_written is not None:
+        change = f"from {show(decoding.error_with_transcripts)} to {show(decoding.error_with_written)}"
+        verb, end = ("take", "") if decoding.uses_written else ("would raise", ", so they are not used")
+        lines.append(f"the written texts {verb} the character error {change}{end}")
+    return lines
 
 
 def describe_speech(characters: Estimate, words: WordScore | None) -> str:

@@ -34,7 +34,7 @@ from hydra_node.models.draft import Draft, explain_unsupported_model
 from hydra_node.models.gradient_check import GradientCheck, affordable_tokens, check_gradient
 from hydra_node.models.memory_plan import Budget, MemoryPlan, candidate_plans, first_fitting_plan
 from hydra_node.models.options import Note, TrainingOptions
-from hydra_node.models.recipe import RECIPE_FILE, SmallModel
+from hydra_node.models.recipe import RECIPE_FILE, SmallModel, Task
 
 
 class TracedProgram(NamedTuple):
@@ -163,11 +163,15 @@ def draft_model(
     for name, limit in data.high_cardinality_columns().items():
         note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
     if model in tuple(SmallModel):
-        options.reject_changed(f"--model {model}", "target_language")
+        options.reject_changed(f"--model {model}", "target_language", "quick")
         return builtin.draft(ipfs, SmallModel(model), data, options, note)
-    from hydra_node.models.huggingface import finetuning  # importing transformers takes seconds
+    from hydra_node.models.huggingface import base_model, finetuning  # importing transformers takes seconds
+    from hydra_node.models.speech import ctc_job
 
-    return finetuning.draft(ipfs, model, data, options, note, is_default=is_default, pseudonyms=pseudonyms)
+    located = base_model.locate(model, note, allow_untrained=True)
+    if ctc_job.is_encoder(located[0]) and (options.task or finetuning.infer_task(data.columns)) is Task.TRANSCRIPTION:
+        return ctc_job.draft(ipfs, located, data, options, note, pseudonyms=pseudonyms)
+    return finetuning.draft(ipfs, located, data, options, note, is_default=is_default, pseudonyms=pseudonyms)
 
 
 def compile_draft(
@@ -203,7 +207,7 @@ def compile_draft(
     if drafted.lengths and not options.browsers:
         # Shapes that only a few trainers can fill would be mostly padding once all seats are taken.
         share = min(share, drafted.schedule["global_batch"] / 2, drafted.defaults.batch / 2)
-    shapes = _choose_buckets(drafted, options, share)
+    shapes = drafted.buckets or _choose_buckets(drafted, options, share)
     with explain_unsupported_model(drafted):
         traced = trace(drafted.module, drafted.loss, drafted.feeds, shapes)
 
@@ -259,7 +263,7 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
 def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], ceiling_bytes: float) -> Budget:
     samples = drafted.schedule["global_batch"] + max(bucket.rows for bucket in shapes)
     batch_bytes = profiler.batch_bytes(samples, sample_bytes(drafted.feeds, shapes[-1].length))
-    return Budget(options.memory * 1e9, batch_bytes, ceiling_bytes)
+    return Budget(options.memory * 1e9, batch_bytes, ceiling_bytes, drafted.aimed_bytes)
 
 
 def _check_tab(program: Program, note: Note) -> None:

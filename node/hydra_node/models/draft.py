@@ -5,6 +5,7 @@ gradients do not depend on the versions of tokenizers and image codecs, and inva
 """
 
 import contextlib
+import math
 from array import array
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -18,6 +19,7 @@ from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.sampler import Indices
+from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.exact.tracing import Loss
 from hydra_node.compute.fidelity.layer_checks import UntrainedStatisticsError
 from hydra_node.datasets import sharded
@@ -29,7 +31,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.hyperparameters import Defaults
 from hydra_node.models.options import ANOTHER_MODEL
-from hydra_node.models.recipe import ModelSize, Recipe, TransformersRecipe
+from hydra_node.models.recipe import Recipe, TransformersRecipe, Variant
 
 IGNORE_INDEX = -100
 """The label of a token that does not count toward the loss."""
@@ -79,7 +81,9 @@ class Draft:
         split: Which of the sponsor's rows are held out. Its `validation` has only the rows that the job scores.
         sample_rows: For each sample in `dataset`, the index of the sponsor's row from which it was made.
         embeddings: For a pretrained classifier, what it computes for some of the sponsor's rows before training.
-        other_sizes: For speech, estimates of the time and memory with each usual size of Whisper.
+        variants: For speech, this job and the other usual ways to train on its data.
+        buckets: The shapes of the micro-batches, if the model needs particular ones.
+        aimed_bytes: The memory within which the job's program should stay even on a large machine.
     """
 
     module: nn.Module
@@ -97,7 +101,9 @@ class Draft:
     split: Split | None = None
     sample_rows: Iterable[int] = ()
     embeddings: FrozenEmbeddings | None = None
-    other_sizes: Sequence[ModelSize] = ()
+    variants: Sequence[Variant] = ()
+    buckets: Sequence[Bucket] = ()
+    aimed_bytes: float = math.inf
 
 
 @contextlib.contextmanager

@@ -97,6 +97,8 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
     """
     batch_norms = check_frozen_statistics(drafted.module, [pair.gradient for pair in program.graphs.values()])
     profiler.check_memory(program.spec, None, VECTORS, profiler.working_bytes(program))
+    if isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.ctc:
+        return _measure_rounding(drafted, program, train)
     program, train = _affordable_part(drafted, program, train)
     samples = _choose_samples(program, train)
     micro_batches = list(program.micro_batches(samples))
@@ -123,6 +125,17 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
             remedy="check that the loss is differentiable, and check the labels and the initial weights",
         )
     return GradientCheck(distance, len(samples), len(micro_batches), batch_norms, reads_padding)
+
+
+def _measure_rounding(drafted: Draft, program: Program, train: SampleSource) -> GradientCheck:
+    """Compare the gradients of one short sample only, for a large model whose code is Hydra's own, and has tests."""
+    sample = _by_length(train.draw_first(program.spec, min(len(train), ENOUGH_SAMPLES))).take(np.arange(1))
+    [batch] = program.micro_batches(sample)
+    uncached = replace(program, manifest=program.manifest.replace(cache_weights=False))  # torch holds the weights too
+    exact, _ = _exact_gradient(uncached, sample, train)
+    release_freed_memory()
+    with compare_with_torch(drafted.module, drafted.loss, [program.graphs[batch.bucket].gradient]) as comparison:
+        return GradientCheck(comparison.distance(exact, [_as_part(program, batch, batch.bucket)]), 1, 1, 0, False)
 
 
 def affordable_tokens(drafted: Draft) -> float:

@@ -36,11 +36,13 @@ class Budget:
         machine_bytes: The nominal memory of the smallest machine, of which a job may use JOB_SHARE.
         batch_bytes: The memory that the samples of one step take.
         ceiling_bytes: The largest `machine_bytes` that the network allows. It only affects the advice in an error.
+        aimed_bytes: What the job should stay within even on a larger machine, if it can.
     """
 
     machine_bytes: float = math.inf
     batch_bytes: int = 0
     ceiling_bytes: float = math.inf
+    aimed_bytes: float = math.inf
 
 
 class MemoryPlan(NamedTuple):
@@ -109,8 +111,10 @@ def first_fitting_plan(plans: Iterable[MemoryPlan], parameters: int, budget: Bud
     """
     fixed_bytes = vector_bytes(parameters) + budget.batch_bytes
     for plan in plans:
-        if fixed_bytes + plan.nbytes <= JOB_SHARE * budget.machine_bytes:
+        if fixed_bytes + plan.nbytes <= min(JOB_SHARE * budget.machine_bytes, budget.aimed_bytes):
             return plan
+    if fixed_bytes + plan.nbytes <= JOB_SHARE * budget.machine_bytes:
+        return plan
     raise _refusal(budget, fixed_bytes + plan.nbytes)
 
 

@@ -48,10 +48,12 @@ class TrainingOptions(Options):
     """Rank of the LoRA adapters; 0 trains all weights."""
     head_only: bool = False
     """Freeze everything but the classification head."""
+    quick: Annotated[bool, COMMON] = False
+    """For speech, leave the encoder as it is. The job takes a fraction of the time, and makes more errors."""
     max_length: Annotated[int | None, Meta(ge=4)] = None
     """Maximum tokens per sample."""
     target_language: str | None = None
-    """The language in which Whisper writes, by its code, such as sw."""
+    """The language in which Whisper writes, by its code, such as sw. The default speech model needs none."""
     memory: Annotated[float, Meta(gt=0)] = DEFAULT_MEMORY
     """Memory of the smallest machine that should fit the job, in GB."""
     image_size: Annotated[int | None, Meta(ge=8, le=4096)] = None
@@ -63,11 +65,11 @@ class TrainingOptions(Options):
     seed: Annotated[int, Meta(ge=0, le=2**32)] = 1
     """Random seed for shuffling and dropout."""
     browsers: bool = False
-    """Use larger steps, so that browsers on phones can help to train. A speech job admits browsers anyway."""
+    """Use larger steps, so that browsers on phones can help to train. For speech, this chooses Whisper."""
 
     def _validate(self) -> None:
         if self.lora is not None:
-            self.reject_changed("--lora", "head_only")
+            self.reject_changed("--lora", "head_only", "quick")
         if self.steps:
             self.reject_changed("--steps", "epochs")
 

@@ -5,7 +5,7 @@ model class. This module imports no torch, so that commands can use its names wi
 """
 
 from enum import StrEnum
-from typing import Annotated, NamedTuple, Self
+from typing import Annotated, Literal, NamedTuple, Self
 
 import msgspec
 
@@ -111,23 +111,42 @@ AUTO_MODEL = "auto"
 TEXT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 PHOTO_MODEL = "facebook/dinov2-small"
-SPEECH_MODEL = "openai/whisper-tiny"
+SPEECH_MODEL = "facebook/w2v-bert-2.0"
+SPEECH_MODEL_GIGABYTES = 4
+"""The memory of the smallest machine that can train `SPEECH_MODEL`."""
+SMALL_SPEECH_MODEL = "openai/whisper-tiny"
+"""The default for speech where `SPEECH_MODEL` is too large, as in a browser. Untrained, it is that model's baseline."""
 MODEL_KEYWORDS = (AUTO_MODEL, *SmallModel)
 """The values of `--model` that never mean a folder."""
 
 
-class ModelSize(NamedTuple):
-    """An estimate of what a planned speech job would take with another size of Whisper.
+class Variant(msgspec.Struct, frozen=True, kw_only=True):
+    """One way to train on a speech job's data, with an estimate of what it takes.
 
     Attributes:
-        name: The model's name on the Hugging Face Hub.
-        relative_time: The training time with this model, divided by that with the planned model.
-        gigabytes: The memory of the smallest machine that can train this model, in GB.
+        model: The value for `--model`, or "" for the one that the request has.
+        is_quick: The value for `--quick`.
+        is_planned: Whether this is the job that was planned.
+        relative_cost: The time of a sample's gradient, divided by that in the planned job.
+        frozen_share: The part of that time which a machine spends only the first time that it gets a sample.
+        relative_passes: The passes over the data, divided by those of the planned job.
+        gigabytes: The memory of the smallest machine that can train it, in GB.
+        fits_tabs: Whether browser tabs can train it.
     """
 
-    name: str
-    relative_time: float
+    model: str = ""
+    is_quick: bool = False
+    is_planned: bool = False
+    relative_cost: float = 1.0
+    frozen_share: float = 0.0
+    relative_passes: float = 1.0
     gigabytes: int
+    fits_tabs: bool = False
+
+    def mean_cost(self, passes: float, machines: int = 1) -> float:
+        """Return the mean `relative_cost` over some `passes`, in which each sample goes to one of some `machines`."""
+        first_times = min(passes, machines * (1 - (1 - 1 / machines) ** passes))
+        return float(self.relative_cost * (1 - self.frozen_share * (1 - first_times / passes)))
 
 
 class PromptFormat(StrEnum):
@@ -141,6 +160,33 @@ class PromptFormat(StrEnum):
     CHAT = "chat"
 
 
+_Size = Annotated[int, msgspec.Meta(ge=1, le=1024)]
+Letters = Annotated[str, msgspec.Meta(max_length=1 << 16, pattern=r"^ [^\x00-\x20\x7f-\x9f]+\Z")]
+"""The characters that a CTC model writes, of which the first is the space."""
+ClipLengths = dict[Literal["usual_seconds", "longest_seconds"], Annotated[float, msgspec.Meta(ge=0.1, le=30)]]
+"""The lengths of a speech model's training clips."""
+
+
+class CtcLayout(msgspec.Struct, frozen=True, kw_only=True):
+    """What the tensors of a speech model with a CTC output do not say about it.
+
+    Attributes:
+        letters: The character that each output stands for, after the blank.
+        heads: The number of attention heads in each layer.
+        left_positions: The distance up to which attention tells earlier frames apart.
+        clip_lengths: The "usual_seconds" and the "longest_seconds" of the training clips.
+        is_continued: Whether an earlier job has trained the layers above the encoder.
+        language: The code of the language that the transcripts resemble most, for the baseline.
+    """
+
+    letters: Letters
+    heads: _Size
+    left_positions: _Size
+    clip_lengths: ClipLengths
+    is_continued: bool = False
+    language: str = ""
+
+
 class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     """How to rebuild a transformers model from a job's tensors. Its config and its tokenizer are separate files.
 
@@ -151,6 +197,7 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
         trained_tokens: The IDs of the special tokens whose rows of the output layer are trained along with LoRA.
         columns: The columns of the source data.
         prompt_format: How a language model's prompts were joined with their responses.
+        ctc: For a speech model with a CTC output, its letters and sizes. Such a job has no config or tokenizer.
     """
 
     task: Task
@@ -159,6 +206,7 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     trained_tokens: Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_TRAINED_TOKENS)] = ()
     columns: tuple[Column, ...] = ()
     prompt_format: PromptFormat = PromptFormat.PLAIN
+    ctc: CtcLayout | None = None
 
     def describe(self) -> str:
         """Return which weights are trained, such as "LoRA rank 8"."""

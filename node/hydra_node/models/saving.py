@@ -22,6 +22,7 @@ from hydra_node.models.recipe import (
     TransformersRecipe,
     decode_recipe,
 )
+from hydra_node.models.speech.exporting import save_recognizer
 from hydra_node.system import extras, filesystem
 from hydra_node.system.allocator import infrequent_garbage_collection
 from hydra_node.system.sandbox.confinement import SandboxGrant
@@ -46,7 +47,7 @@ def read_recipe(program: Program) -> Recipe:
 
 
 def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bool = False) -> None:
-    """Write a job's trained model into an empty folder, in a form that PyTorch or transformers loads, in float32.
+    """Write a job's trained model into an empty folder, in a form that PyTorch or transformers loads.
 
     Args:
         program: The job's program, which has the frozen weights and the recipe.
@@ -62,6 +63,9 @@ def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bo
     recipe = read_recipe(program)
     if not isinstance(recipe, TransformersRecipe):
         _save_widened(_state(program, parameters), recipe, folder / WEIGHTS_FILE)
+        return
+    if recipe.ctc:  # nothing but numbers comes from the sponsor, so no sandbox is needed
+        save_recognizer(recipe.ctc, _state(program, parameters), folder)
         return
     with filesystem.scratch_folder(".hydra-", folder) as scratch:
         _rebuild_in(scratch, program, parameters, recipe, is_own=is_own)

@@ -14,7 +14,7 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
-from hydra_node.roles.sponsor.jobs import plan
+from hydra_node.roles.sponsor.jobs import drafting
 from hydra_validator.scoring.encoders.texts import TextEncoder
 from tests.support.ipfs.datasets import Memory, create, named_values
 
@@ -264,7 +264,7 @@ def test_a_flag_counts_in_a_second_source(tmp_path):
     files = {"a.csv": TEXTS, "b.csv": TEXTS | {"skip": [0, 1]}}
     sources = {name: str(write(tmp_path / name, columns)) for name, columns in files.items()}
     with pytest.raises(InvalidDataError, match=r"b\.csv: column 'skip'"):
-        plan.gather(Memory(), sources, ReadOptions(), license_name="MIT", report=print)
+        drafting.gather(Memory(), sources, ReadOptions(), license_name="MIT", report=print)
 
 
 def annotation(*choices, **fields):

@@ -24,11 +24,6 @@ class Stages(NamedTuple):
     frozen: Graph
     rest: Graph
 
-    @property
-    def frozen_share(self) -> float:
-        """The fraction of the operations that the `frozen` half takes."""
-        return self.frozen.operations / (self.frozen.operations + self.rest.operations)
-
 
 def split_graph(graph: Graph, frozen_inputs: Collection[str]) -> Stages | None:
     """Cut an untrusted graph after its frozen layers, or return None if that would not pay.

@@ -17,7 +17,6 @@ from numpy.typing import NDArray
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
-from hydra_node.compute.engine.frozen_stage import split_graph
 from hydra_node.compute.engine.manifest import ProgramLayout, split_into_micro_batches
 from hydra_node.compute.engine.model import FlatModel, Model
 from hydra_node.compute.engine.program import Program
@@ -279,13 +278,6 @@ def _hidden_work(program: ProgramLayout, batch: Samples) -> float:
 def _highest_rate(program: ProgramLayout) -> float:
     """Return the operations for each unit of stated cost, in the bucket that understates its cost most."""
     return max(program.gradient_operations(bucket.length) / bucket.cost for bucket in program.manifest.buckets)
-
-
-def frozen_share(program: Program) -> float:
-    """Return the fraction of a gradient's work that a machine saves if it has kept the frozen layers' results."""
-    buckets = program.manifest.buckets
-    stages = split_graph(program.graphs[buckets[len(buckets) // 2].length].gradient, program.manifest.encodings)
-    return stages.frozen_share if stages else 0.0
 
 
 def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:

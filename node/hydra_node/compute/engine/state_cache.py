@@ -94,7 +94,7 @@ def _pack(values: Array) -> tuple[str, bytes]:
 
 
 class CachingExecutor(Executor):
-    """Runs graphs on an `inner` executor, but takes the results of their frozen layers from a `cache` if it has them."""
+    """Runs graphs on an `inner` executor, but takes what their frozen layers compute from a `cache` if it can."""
 
     def __init__(self, inner: Executor, frozen: Mapping[str, Frozen], cache: StateCache) -> None:
         super().__init__(frozen, inner.device)

@@ -56,9 +56,9 @@ function offerCampaigns(campaigns) {
 }
 
 function choiceCard(name, choice, planned, plan) {
-  const { model, epochs, passes, seconds, computers } = choice;
+  const { model, quick, epochs, passes, seconds, computers } = choice;
   const title = `${planned.title ?? "Job"}, ${name.toLowerCase()}`;
-  const start = () => startTask({ ...planned, action: "train", model, epochs, title });
+  const start = () => startTask({ ...planned, action: "train", model, quick, epochs, title });
   const ready = computers === 1 ? "the one computer that is ready" : `the ${count(computers)} computers that are ready`;
   return h(
     "li",
@@ -68,6 +68,7 @@ function choiceCard(name, choice, planned, plan) {
     hint(computers > 0 ? `with ${ready}` : "on one processor core, once a computer is ready"),
     paragraph(
       model === "auto" ? plan.spec.provenance.model?.split("/").at(-1) || "A small network" : model,
+      quick && " with only its last layers trained",
       `, ${Math.max(1, Math.round(passes))} passes over the data`,
     ),
     button(`start-${name}`, `Start the ${name.toLowerCase()} job`, start),

@@ -13,7 +13,7 @@ from hydra_node.datasets.exporting.card import escape_markdown
 from hydra_node.models.exported.baseline_model import BASELINE_FILE, BaselineMethod
 from hydra_node.models.recipe import NetworkRecipe, PromptFormat, Task, TransformersRecipe
 
-_SHARED_IMPORT = re.compile(r"^from hydra_node\.datasets\.(\w+) import .+\n", re.MULTILINE)
+_SHARED_IMPORT = re.compile(r"^from (hydra_node[\w.]+)\.(\w+) import .+\n", re.MULTILINE)
 _LOAD_TEXT_MODEL = """\
 # pip install torch transformers
 from transformers import {auto_class}, AutoTokenizer
@@ -71,6 +71,43 @@ def predict_faster(path):
         segments, _ = fast_model.transcribe(amplify(piece), max_new_tokens=token_limit(piece, lengths), **options)
         texts += [segment.text for segment in segments]
     return "".join(texts).strip()
+```
+"""
+_RUN_CTC = """
+
+recognizer = Recognizer(".")
+
+def predict(path):
+    return recognizer.transcribe(read_sound(path))
+"""
+_ONNX = """\
+The model writes only the letters of its training transcripts, without the punctuation around words. If the folder has
+`ngrams.arpa`, **that file reveals the transcripts and any written texts** from which it was counted. Delete it to share
+the model without them. `transformers.pipeline("automatic-speech-recognition", ".")` also runs the model on a clip of a
+second or more, but without the n-grams.
+
+For a small machine, convert the model once to [ONNX Runtime](https://onnxruntime.ai), with weights in 8 bits. Run this
+in its folder, after the code above:
+```python
+# pip install onnx onnxruntime onnxscript
+import torch, transformers
+from onnxruntime.quantization.matmul_nbits_quantizer import MatMulNBitsQuantizer
+
+model = transformers.AutoModelForCTC.from_pretrained(".", attn_implementation="eager")
+frames = torch.export.Dim("frames", min=MIN_FRAMES, max=3000)
+converted = torch.onnx.export(model, (torch.zeros(1, 100, 160),), dynamic_shapes=({1: frames},), verbose=False)
+quantizer = MatMulNBitsQuantizer(converted.model_proto, bits=8, is_symmetric=True, accuracy_level=4)
+quantizer.process()
+quantizer.model.save_model_to_file("model.onnx")
+```
+That machine needs neither torch nor `model.safetensors`. Give it the code above, with this in place of the line
+that defines `recognizer`:
+```python
+# pip install av onnxruntime transformers
+import onnxruntime
+
+session = onnxruntime.InferenceSession("model.onnx")
+recognizer = Recognizer(".", lambda features: session.run(None, {"input_features": features})[0])
 ```
 """
 _READ_TEXT = """
@@ -136,6 +173,8 @@ def prediction_code(recipe: NetworkRecipe | TransformersRecipe, baseline_method:
         return f'# pip install pandas pillow safetensors{code}\n\npredict = Predictor.load(".").predict\n'
     if baseline_method is BaselineMethod.NGRAMS:
         return f"# pip install numpy safetensors{_copy_of('ngrams')}\n\n{_LOAD_ARRAYS}{_CLASSIFY_NGRAMS}"
+    if recipe.ctc:
+        return f"# pip install av torch transformers{_copy_of('ctc_decoding')}{_RUN_CTC}"
     templates = {Task.IMAGE_CLASSIFICATION: _LOAD_IMAGE_MODEL, Task.TRANSCRIPTION: _LOAD_SPEECH_MODEL}
     loading = templates.get(recipe.task, _LOAD_TEXT_MODEL).format(auto_class=recipe.task.traits.auto_class)
     if recipe.task.generates:
@@ -149,15 +188,15 @@ def prediction_code(recipe: NetworkRecipe | TransformersRecipe, baseline_method:
 def describe_usage(recipe: TransformersRecipe) -> str:
     """Return the Markdown section of a model card that shows how to run a trained transformers model without Hydra."""
     code = f"```python\n{prediction_code(recipe)}```\n"
-    faster = _FASTER_WHISPER if recipe.task is Task.TRANSCRIPTION else ""
+    faster = _ONNX if recipe.ctc else _FASTER_WHISPER if recipe.task is Task.TRANSCRIPTION else ""
     return "\n".join(filter(None, (_introduction(recipe), code, faster)))
 
 
 def _copy_of(module: str, package: str = "hydra_node.models.exported") -> str:
-    """Return a module's code without its docstring. An import from `hydra_node.datasets` becomes that module's code."""
+    """Return a module's code without its docstring. An import from Hydra becomes that module's code."""
     source = resources.files(package).joinpath(f"{module}.py").read_text(encoding="utf-8")
     _, _, code = source.split('"""', 2)
-    return _SHARED_IMPORT.sub(lambda found: _copy_of(found[1], "hydra_node.datasets"), code)
+    return _SHARED_IMPORT.sub(lambda found: _copy_of(found[2], found[1]), code)
 
 
 def _introduction(recipe: TransformersRecipe) -> str:
@@ -179,7 +218,7 @@ def _introduction(recipe: TransformersRecipe) -> str:
 
 def _generating_code(recipe: TransformersRecipe) -> str:
     if recipe.task is Task.TRANSCRIPTION:
-        return _copy_of("recognizer") + _TRANSCRIBE
+        return _copy_of("whisper_decoding") + _TRANSCRIBE
     if recipe.prompt_format is PromptFormat.CHAT:
         return _ENCODE_CHAT + _CONTINUE
     ends_line = recipe.prompt_format is PromptFormat.LINE

@@ -1,10 +1,9 @@
-"""Transcribe recordings of any length with an exported Whisper model.
+"""Read a recording, and find the speech in it. Every exported speech model begins with these steps.
 
 Hydra scores a speech model with this module, and copies its code into the model's card and `predict.py`. The reported
 errors are therefore those that a user gets. For the same reason, the module must not import anything from Hydra.
 """
 
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -67,31 +66,36 @@ def moving_mean(values: Any, width: int) -> Any:
     return np.convolve(np.pad(values, width // 2), np.full(width, 1 / width), "valid")
 
 
+def find_speech(sound: Any) -> tuple[Any, Any]:
+    """Return for each 10 ms of a recording whether it holds speech, and its loudness in decibels."""
+    frames = np.pad(sound, (0, -len(sound) % FRAME)).reshape(-1, FRAME)
+    decibels = 10 * np.log10(moving_mean(frames.var(axis=1), 5) + 1e-10)
+    quiet, loud = np.percentile(decibels, [5, 99.9])
+    return (decibels > max(-90, np.clip(quiet + 8, loud - 45, loud - 10))) | find_faint_speech(frames), decibels
+
+
 def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
     """Cut a long recording at its pauses into pieces like the clips that the model was trained on.
 
-    A model that has learned single sentences stops writing after about one. Long silences are dropped.
+    A model that has learned single sentences does best on those. Long silences are dropped.
 
     Args:
         sound: One channel of samples at 16 kHz.
         lengths: The lengths of the training clips, as `clip_lengths` in the model's config.json has them.
     """
     # Longer speech is cut even without a pause. It must fit Whisper's 30 s, and at a usual pace its 448 tokens.
-    most_frames = 100 * min(2 * lengths["longest_seconds"], 29, 500 / lengths["tokens_per_second"])
+    most_frames = 100 * min(2 * lengths["longest_seconds"], 29, 500 / lengths.get("tokens_per_second", 1))
     wanted_frames = min(100 * lengths["longest_seconds"], most_frames)
     if len(sound) <= wanted_frames * FRAME:
         return [sound]
-    frames = np.pad(sound, (0, -len(sound) % FRAME)).reshape(-1, FRAME)
-    decibels = 10 * np.log10(moving_mean(frames.var(axis=1), 5) + 1e-10)
-    quiet, loud = np.percentile(decibels, [5, 99.9])
-    is_speech = (decibels > max(-90, np.clip(quiet + 8, loud - 45, loud - 10))) | find_faint_speech(frames)
+    is_speech, decibels = find_speech(sound)
     # Averaged over 0.8 s, the sound is quietest in the middle of the longest pause.
     loudness = np.convolve(np.pad(decibels, 40, "edge"), np.hanning(81), "valid")
     # Frames of pause that are kept around a piece. A model of single words has never heard 0.4 s of it on each side.
     margin = min(40, round(20 * lengths["usual_seconds"]))
 
     pieces = []
-    pending = [(0, len(frames))]
+    pending = [(0, len(decibels))]
     while pending:
         start, end = pending.pop()
         speech = start + np.flatnonzero(is_speech[start:end])
@@ -108,34 +112,3 @@ def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
                 continue
         pieces.append(sound[max(start, first - margin) * FRAME : min(end, last + margin) * FRAME])
     return pieces
-
-
-def token_limit(piece: Any, lengths: dict[str, float]) -> int:
-    """Return the most tokens to generate for a `piece` of sound, which stops a model that keeps repeating itself.
-
-    `lengths` is `clip_lengths` from the model's config.json.
-    """
-    return min(440, 16 + round(lengths["tokens_per_second"] * len(piece) / RATE))
-
-
-def transcribe(model: Any, processor: Any, sounds: Sequence[Any]) -> list[str]:
-    """Transcribe recordings of any length with a fine-tuned Whisper model, and return one text for each.
-
-    Args:
-        model: The exported model, as transformers loads it.
-        processor: The model's processor.
-        sounds: The recordings, each as one channel of float32 samples at 16 kHz.
-    """
-    lengths = model.config.clip_lengths
-    groups = [split_at_pauses(sound, lengths) for sound in sounds]
-    pieces = sorted((piece for group in groups for piece in group), key=len)
-    texts = {}
-    for start in range(0, len(pieces), 8):  # pieces of similar length take about equally many tokens
-        batch = pieces[start : start + 8]
-        inputs = processor(
-            list(map(amplify, batch)), sampling_rate=RATE, return_tensors="pt", return_attention_mask=True
-        )
-        written = model.generate(**inputs, max_length=token_limit(batch[-1], lengths))
-        for piece, tokens in zip(batch, written, strict=True):
-            texts[id(piece)] = processor.decode(tokens[: token_limit(piece, lengths)], skip_special_tokens=True)
-    return ["".join(texts[id(piece)] for piece in group).strip() for group in groups]

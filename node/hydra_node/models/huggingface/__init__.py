@@ -5,4 +5,5 @@ has one of the `tasks` preprocess the rows. `warm_start` fits a classifier's out
 `trainable_tokens` lets a language model learn its special tokens.
 
 After training, `rebuilding` merges and writes the weights, and `processor_files` writes the tokenizer and the settings.
+`samples` stores the rows as samples, and `readability` finds texts that the tokenizer cannot read.
 """

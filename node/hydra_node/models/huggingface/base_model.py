@@ -28,6 +28,8 @@ from hydra_node.models.recipe import Task, TransformersRecipe
 _HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "*.codes", "model*.safetensors", "README.md")
 _WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
 _SHARED_BLOB = re.compile(r"[0-9a-f]{64}")
+SPEECH_TYPES = {"wav2vec2-bert": "w2v-BERT", "whisper": "Whisper"}
+"""The names of the architectures that Hydra trains to transcribe, by their `model_type`."""
 DEFAULT_LORA_RANK = 8
 SPEECH_LORA_RANK = 16
 """The default LoRA rank for Whisper. It exceeds that of other models, since a new language is much to learn."""
@@ -164,9 +166,9 @@ def read_config(folder: Path) -> Any:
         transformers.MODEL_FOR_AUDIO_CLASSIFICATION_MAPPING,
         transformers.MODEL_FOR_TEXT_TO_WAVEFORM_MAPPING,
     )
-    if config.model_type != "whisper" and any(type(config) in models for models in speech_models):
+    if config.model_type not in SPEECH_TYPES and any(type(config) in models for models in speech_models):
         raise UnsupportedModelError(
-            f"{config.model_type} is a model for speech or audio other than Whisper, which Hydra does not support",
+            f"{config.model_type} is an audio model other than w2v-BERT and Whisper, which Hydra does not support",
             expected=f"a model for {SUPPORTED_TASKS}",
             remedy=ANOTHER_MODEL,
         )
@@ -300,14 +302,12 @@ def _common_ending(first: str, second: str) -> int:
 def _check_direction(config: Any, task: Task) -> None:
     """Raise UnsupportedModelError if the model cannot do the task at all, such as an encoder that should write text."""
     remedy = "choose another --model; to classify, name the column with --label"
-    if config.model_type == "whisper" and task is not Task.TRANSCRIPTION:
-        raise UnsupportedModelError(
-            "Whisper can only learn to transcribe", expected="recordings with transcripts", remedy=ANOTHER_MODEL
-        )
-    if config.model_type != "whisper" and task is Task.TRANSCRIPTION:
-        raise UnsupportedModelError(
-            f"{config.model_type} models cannot transcribe speech", remedy="omit --model, or name a Whisper model"
-        )
+    if config.model_type in SPEECH_TYPES and task is not Task.TRANSCRIPTION:
+        what = f"{SPEECH_TYPES[config.model_type]} can only learn to transcribe"
+        raise UnsupportedModelError(what, expected="recordings with transcripts", remedy=ANOTHER_MODEL)
+    if config.model_type not in SPEECH_TYPES and task is Task.TRANSCRIPTION:
+        what = f"{config.model_type} models cannot transcribe speech"
+        raise UnsupportedModelError(what, remedy="omit --model, or name a w2v-BERT or Whisper model")
     is_encoder = type(config) in transformers.MODEL_FOR_MASKED_LM_MAPPING and not getattr(config, "is_decoder", False)
     if is_encoder and task.traits.model_kind == "CAUSAL_LM":
         raise UnsupportedModelError(

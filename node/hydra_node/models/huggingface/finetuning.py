@@ -1,39 +1,32 @@
 """Prepare a job that fine-tunes a transformers model, or trains one from scratch. Start reading at `draft`.
 
 `check_export` rehearses the export of all but the weights, so that nobody pays to train a model that would not load.
-
-Texts that the tokenizer turns mostly into its unknown token are refused, such as Amharic for an English tokenizer.
-Letters are counted, and not tokens: one unknown token may stand for a whole sentence, or only for an emoji. Each text
-counts by itself, so that a readable language or prompt does not hide an unreadable one.
 """
 
 import copy
 import pkgutil
-import unicodedata
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 import transformers
 
 from hydra_node.compute import pretrained
-from hydra_node.compute.data.sampler import Indices, Sampler
+from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.sharded import DatasetReader
-from hydra_node.datasets.splitting import describe_split, split_dataset
-from hydra_node.errors import HydraError, UnsupportedModelError
-from hydra_node.events import with_progress
+from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import phones
-from hydra_node.models.draft import Draft, count_trainable, explain_unsupported_model, store_samples
-from hydra_node.models.exported import data_terms
+from hydra_node.models.draft import Draft, explain_unsupported_model
 from hydra_node.models.huggingface import base_model, classification_head, processor_files, tasks
-from hydra_node.models.huggingface.tasks import target_slots
+from hydra_node.models.huggingface.samples import store_rows
 from hydra_node.models.huggingface.tasks.preprocessor import Preprocessor
 from hydra_node.models.huggingface.tasks.text import load_tokenizer
 from hydra_node.models.huggingface.tasks.whisper import compare_sizes
@@ -41,28 +34,17 @@ from hydra_node.models.huggingface.warm_start import warm_start
 from hydra_node.models.hyperparameters import (
     finetuning_defaults,
     pretraining_defaults,
-    rows_needed,
-    schedule,
-    scored_rows,
 )
 from hydra_node.models.options import ANOTHER_MODEL, InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import Task, TransformersRecipe
-from hydra_node.models.sample_order import open_spool
 from hydra_node.system import filesystem
-from hydra_node.system.terminal import pluralize, preview_text
 
 _CHECKED_ROWS = 8
-
-MULTILINGUAL_ENCODER = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
-MULTILINGUAL_DECODER = "Qwen/Qwen2.5-0.5B"
-_STRAY_SHARE = 0.01
-_STRAY_ROWS = 4
-_CHECKED_CHARACTERS = 20_000
 
 
 def draft(
     ipfs: IpfsClient,
-    source: str,
+    located: tuple[Path, Mapping[str, str]],
     data: sharded.DatasetReader,
     options: TrainingOptions,
     note: Note,
@@ -76,7 +58,7 @@ def draft(
 
     Args:
         ipfs: The node that stores the preprocessed samples.
-        source: The model's folder, or its name on the Hugging Face Hub.
+        located: The model's folder and origin, from `base_model.locate`.
         data: The source dataset.
         options: The sponsor's choices.
         note: Receives messages for the sponsor about progress, decisions and changes to the data.
@@ -88,9 +70,9 @@ def draft(
         InvalidRequestError: The data does not suit the task, or a row is invalid.
         UnsupportedModelError: The model cannot be loaded or does not support the task.
     """
-    folder, origin = base_model.locate(source, note, allow_untrained=True)
+    folder, origin = located
     from_scratch = base_model.is_untrained(folder)
-    task = options.task or _infer_task(data.columns)
+    task = options.task or infer_task(data.columns)
     note(f"task: {task}" + ("" if options.task else " (inferred from the columns; see --task)"))
     _check_options(options, task, from_scratch)
     if task is Task.TRANSCRIPTION:
@@ -105,37 +87,18 @@ def draft(
     defaults = pretraining_defaults(width) if from_scratch else finetuning_defaults(task, options, width)
 
     # Turn as many rows as the job will read into samples.
-    split = split_dataset(data, options.validation_split, pseudonyms)
-    scored = split.validation[: scored_rows(options, defaults)]
-    for line in describe_split(split, len(scored)):
-        note(line)
-    training = _choose_training_rows(split.training, rows_needed(options, defaults, len(split.training)), options, note)
-    rows = np.union1d(training, scored)
     preprocessor = preprocessor_of(task)(model, folder, data.columns, options, note)
-    with pretrained.translate_library_errors("adapt the model to the data"):
-        preprocessor.adapt(data, training)
-    with pretrained.translate_library_errors(f"load the tokenizer or image processor in {folder}"):
-        feeds = preprocessor.prepare()
     has_fallback = is_default and task is Task.TEXT_CLASSIFICATION
-    encoded = _encode_rows(preprocessor, data, rows, may_be_unreadable=has_fallback)
-    with open_spool() as spool:
-        sizes = Counter[tuple[int, int]]()
-        for index, samples in encoded:
-            spool.add(index, samples)
-            sizes.update(map(target_slots.measure, samples) if task.generates else ())
-        ordered = spool.arrange(scored, options.seed)
-        fitted = preprocessor.fit_slots(ordered.samples, sizes)
-        dataset, lengths = store_samples(ipfs, feeds, fitted, data.license_name, data.lineage.for_samples())
-    stored = sharded.open_dataset(ipfs, dataset)
-    if len(training) < len(split.training) and options.epochs:
-        options = replace(options, epochs=1)  # of the rows that were kept
+    samples = store_rows(
+        ipfs, data, preprocessor, task, defaults, pseudonyms=pseudonyms, may_be_unreadable=has_fallback
+    )
 
     # Keep what an export needs, check that it loads, and then add the adapters.
     files = processor_files.collect(model, preprocessor.processor)
     tokens = preprocessor.special_targets() if options.lora else ()
     if tokens:
         note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
-    check_export(files, preprocessor, data, rows)
+    check_export(files, preprocessor, data, np.unique(samples.rows))
     recipe = TransformersRecipe(
         task, options.lora or 0, options.head_only, tokens, data.used_columns(), preprocessor.prompt_format
     )
@@ -143,32 +106,15 @@ def draft(
         module = base_model.select_trainable(model, recipe).eval()
     method = "from scratch" if from_scratch else recipe.describe()
     description = f"{origin['model'][:160]} ({task}, {method})"
-    drafted = Draft(
-        module=module,
-        loss=preprocessor.loss,
-        dataset=dataset,
-        feeds=feeds,
-        defaults=defaults,
-        schedule=schedule(options, defaults, len(stored), ordered.held_out, count_trainable(module)),
-        provenance={
-            **origin,
-            "description": description,
-            "dataset": str(data.cid),
-            "data_terms": data_terms.inherit(folder, data.lineage.terms, note),
-        },
-        recipe=recipe,
-        lengths=lengths,
-        reads_padding=preprocessor.READS_PADDING,
-        targets_per_sample=round(preprocessor.targets / len(stored), 2) or 1.0,
+    drafted = replace(
+        samples.draft(module, recipe, origin, description),
         files=files,
-        other_sizes=compare_sizes(model.config) if task is Task.TRANSCRIPTION else (),
-        split=replace(split, validation=scored[np.isin(scored, ordered.rows)]),  # the model may have skipped some
-        sample_rows=ordered.rows,
+        variants=compare_sizes(model.config) if task is Task.TRANSCRIPTION else (),
     )
     if from_scratch or task.traits.label_kind != "category":
         return drafted
     keeps_head = classification_head.plan_outputs(base_model.read_config(folder), task, names).is_unchanged
-    return _fit_output_layer(model, drafted, stored, ordered.rows, note, keeps_head=keeps_head)
+    return _fit_output_layer(model, drafted, samples.stored, samples.rows, note, keeps_head=keeps_head)
 
 
 def _with_default_adapters(options: TrainingOptions, model: Any, note: Note) -> TrainingOptions:
@@ -202,7 +148,7 @@ def preprocessor_of(task: Task) -> type[Preprocessor]:
     return task_class
 
 
-def _infer_task(columns: Sequence[Column]) -> Task:
+def infer_task(columns: Sequence[Column]) -> Task:
     """Return the task that a dataset's columns suggest."""
     if any(column.kind == "image" for column in with_role(columns, "input")):
         return Task.IMAGE_CLASSIFICATION
@@ -216,58 +162,12 @@ def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> 
     if (has_images and options.max_length) or (not has_images and options.image_size):
         raise InvalidRequestError("--image-size applies only to images, and --max-length only to texts")
     if task is not Task.TRANSCRIPTION:
-        options.reject_changed(f"the task {task}", "target_language")
+        options.reject_changed(f"the task {task}", "target_language", "quick")
+    options.reject_changed("a Whisper model", "quick")
     if options.head_only and task.generates:
         raise InvalidRequestError("a model that generates text has no separate head", remedy="omit --head-only")
     if from_scratch and (options.lora or options.head_only):
         raise InvalidRequestError("--lora and --head-only need a model with weights", remedy="train all weights")
-
-
-def _encode_rows(
-    preprocessor: Preprocessor, data: sharded.DatasetReader, chosen: Indices, *, may_be_unreadable: bool
-) -> Iterator[tuple[int, list[Row]]]:
-    """Yield the index and the samples of each `chosen` row. A sample also has that `row`, and its `part` of the row."""
-    left_out = preprocessor.left_out
-    is_empty = True
-    readability = ReadabilityCheck(preprocessor.processor, data.used_columns())
-    rows = with_progress(data.read(chosen), len(chosen), "preparing the data for the model")
-    for index, row in zip(chosen.tolist(), rows, strict=True):
-        try:
-            with pretrained.translate_library_errors("preprocess it"):
-                samples = list(preprocessor.encode(row))
-        except HydraError as error:
-            # One contributor must not stop every job on a dataset. If most rows fail, the model is at fault.
-            if data.lineage.origin_of(index) and len(left_out) < len(chosen) // 2:
-                left_out[index] = error.what
-                continue
-            remedy = error.remedy or "correct or remove the row"
-            raise InvalidRequestError(
-                f"row {index + 1:,}: {error.what}", expected=error.expected, remedy=remedy
-            ) from error
-        if samples:
-            is_empty = False
-            readability.add(index, row, samples)
-            numbered = [sample | {"row": float(index), "part": float(part)} for part, sample in enumerate(samples)]
-            yield index, numbered
-    readability.conclude(preprocessor.note, only_warns=may_be_unreadable)
-    if left_out:
-        first = min(left_out)
-        preprocessor.note(
-            f"WARNING: left out {pluralize(len(left_out), 'contributed row')} that this model cannot read, "
-            f"such as row {first + 1:,}: {left_out[first]}"
-        )
-    for change, count in preprocessor.changes.items():
-        preprocessor.note(f"{pluralize(count, 'row')} {change}")
-    if is_empty:
-        raise InvalidRequestError(f"no row can be trained on: {', '.join(preprocessor.changes)}")
-
-
-def _choose_training_rows(available: Indices, count: int, options: TrainingOptions, note: Note) -> Indices:
-    """Return a random `count` of the `available` rows."""
-    if count == len(available):
-        return available
-    note(f"the job is shorter than one epoch: using a random {count:,} of the {len(available):,} training rows")
-    return available[Sampler(options.seed, len(available)).permute(np.arange(count))]
 
 
 def check_export(files: Mapping[str, bytes], preprocessor: Preprocessor, data: DatasetReader, rows: Indices) -> None:
@@ -312,85 +212,3 @@ def _encode(preprocessor: Preprocessor, processor: Any, row: Row) -> list[bytes]
     trial.processor = processor
     trial.changes = Counter()
     return [np.asarray(value).tobytes() for sample in trial.encode(row) for value in sample.values()]
-
-
-@dataclass
-class ReadabilityCheck:
-    """Detects that a model's tokenizer cannot read the data, because it maps most letters to its unknown token.
-
-    Call `add` for every row, and then `conclude`.
-
-    Attributes:
-        tokenizer: A transformers tokenizer. An image processor has no unknown token, and always passes.
-        columns: The columns that training uses.
-    """
-
-    tokenizer: Any
-    columns: Sequence[Column]
-    _rows: int = 0
-    _unreadable: int = 0
-    _example: str = ""
-
-    def add(self, index: int, row: Row, samples: Sequence[Row]) -> None:
-        """Count the row at `index` as unreadable if the tokenizer loses over half the letters of one of its texts.
-
-        `samples` are the row's tokenized samples. If they have no unknown token, the texts need no closer look.
-        """
-        self._rows += 1
-        unknown = getattr(self.tokenizer, "unk_token_id", None)
-        if unknown is None or unknown == self.tokenizer.eos_token_id:  # GPT-2 names one, but reads any bytes
-            return
-        if not any(isinstance(ids, list) and unknown in ids for sample in samples for ids in sample.values()):
-            return
-        for column, text in self._texts(row):
-            if self._is_unreadable(text[:_CHECKED_CHARACTERS]):
-                self._unreadable += 1
-                self._example = self._example or f"row {index + 1:,}, column {column.name!r} ({preview_text(text, 40)})"
-                return
-
-    def conclude(self, note: Note, *, only_warns: bool = False) -> None:
-        """Report the rows that the tokenizer cannot read: as a warning to `note` if they are few, and otherwise by
-        raising.
-
-        Raises:
-            InvalidRequestError: More than a few rows are unreadable, and `only_warns` is false.
-        """
-        if not self._unreadable:
-            return
-        finding = (
-            f"the model reads {self._unreadable:,} of {self._rows:,} rows mostly as the unknown token "
-            f"{self.tokenizer.unk_token!r}, such as {self._example}"
-        )
-        are_stray = self._unreadable <= max(_STRAY_ROWS, _STRAY_SHARE * self._rows)
-        if are_stray and 2 * self._unreadable < self._rows:
-            note(f"WARNING: {finding}")
-            return
-        models = f"--model {MULTILINGUAL_DECODER}, which reads every script"
-        if any(column.role == "label" for column in self.columns):
-            models = f"--model {MULTILINGUAL_ENCODER} or the larger {models}"
-        if only_warns:
-            note(f"WARNING: {finding}; character n-grams will probably do better, or else {models}")
-            return
-        raise InvalidRequestError(
-            finding, remedy=f"remove those rows, or choose a multilingual model, such as {models}"
-        )
-
-    def _texts(self, row: Row) -> Iterator[tuple[Column, str]]:
-        """Yield a row's texts, except system prompts, with which a contributor could make good rows look unreadable."""
-        for column in self.columns:
-            cell = row[column.name]
-            if column.kind == "text" and column.role not in ("system", "tools"):
-                yield column, cell or ""
-            elif column.kind == "messages":
-                yield from ((column, message["content"]) for message in cell or () if message["role"] != "system")
-
-    def _is_unreadable(self, text: str) -> bool:
-        ids = self.tokenizer(text, add_special_tokens=False)["input_ids"]
-        unknown = self.tokenizer.unk_token_id
-        known = self.tokenizer.decode([token for token in ids if token != unknown])
-        return 2 * _count_letters(known) < _count_letters(text)
-
-
-def _count_letters(text: str) -> int:
-    # Decomposed, because some tokenizers split a Korean syllable into its letters.
-    return sum(map(str.isalpha, unicodedata.normalize("NFKD", text)))

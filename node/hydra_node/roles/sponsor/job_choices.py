@@ -1,26 +1,28 @@
 """Turn a job's plan into two choices for the computers that are ready: a quick job, and one for a night.
 
-A plan states what its default model and passes would take. A choice changes only these two, so it is the same request
-with other values for `model` and `epochs`. The time of a step follows the model of cost in `jobs.crowd`.
+A plan states what its default model and passes would take. A choice is the same request with other values for
+`model`, `quick` and `epochs`. The time of a step follows the model of cost in `jobs.crowd`.
 """
 
 import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import msgspec
+
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.events import Plan
 from hydra_node.models import phones
-from hydra_node.models.recipe import AUTO_MODEL
+from hydra_node.models.recipe import AUTO_MODEL, Variant
 from hydra_node.roles.participant.computers import Computer, ComputerState
 from hydra_node.roles.sponsor.jobs.crowd import Crowd
 
 QUICK_SECONDS = 3600
 NIGHT_SECONDS = 8 * 3600
-MIN_PASSES_OF_LARGER_MODEL = 3
-"""The passes over the data that a larger model must complete in one night in order to be offered for a night's job.
+MIN_OVERNIGHT_PASSES = 2
+"""The passes over the data that the default speech job must complete in one night in order to be offered for one.
 
-With fewer, a smaller model that finishes its training is the safer choice. If the plan has fewer passes, those suffice.
+With fewer, a quick job that finishes its training is the safer choice.
 """
 MAX_EXTRA_PASSES = 2
 """The largest factor by which a job that is offered to run overnight multiplies the planned passes over the data.
@@ -34,6 +36,7 @@ class JobChoice(NamedTuple):
 
     Attributes:
         model: The value for `JobRequest.model`.
+        quick: The value for `TrainingOptions.quick`.
         epochs: The value for `TrainingOptions.epochs`, or None to keep the plan's.
         passes: The passes over the data that result from `epochs`.
         seconds: The estimated time of the training, without the downloads before it and the scoring after it.
@@ -41,6 +44,7 @@ class JobChoice(NamedTuple):
     """
 
     model: str
+    quick: bool
     epochs: float | None
     passes: float
     seconds: int
@@ -54,23 +58,32 @@ def quick_and_overnight(plan: Plan, computers: Sequence[Computer]) -> tuple[JobC
     """
     spec = TrainingSpec.make(**plan.spec)
     passes = spec.steps * spec.global_batch / plan.train_samples
-    ready = [each for each in computers if each.state is ComputerState.READY and (spec.browsers or not each.is_tab)]
+    ready = [each for each in computers if each.state is ComputerState.READY]
+    variants = msgspec.convert(plan.variants, list[Variant])
+    planned = next((each for each in variants if each.is_planned), Variant(gigabytes=0, fits_tabs=spec.browsers))
 
-    def fit(model: str, relative_time: float, limit: int, most_passes: float) -> JobChoice:
-        # Whether a larger model fits into a browser tab is known only once that model is traced.
-        helpers = ready if model == AUTO_MODEL else [each for each in ready if not each.is_tab]
-        pass_seconds = _job_seconds(spec, plan.samples_per_s / relative_time, helpers) / passes
-        chosen = min(most_passes, max(1, math.floor(limit / pass_seconds)))
-        epochs = None if chosen == passes and model == AUTO_MODEL else round(chosen, 2)
-        return JobChoice(model, epochs, chosen, round(chosen * pass_seconds), len(helpers))
+    def fit(variant: Variant, limit: int, most_passes: float) -> JobChoice:
+        helpers = [each for each in ready if variant.fits_tabs or not each.is_tab]
 
-    overnight = fit(AUTO_MODEL, 1, NIGHT_SECONDS, MAX_EXTRA_PASSES * passes)
-    for name, relative_time in plan.larger_models.items():
-        larger = fit(name, relative_time, NIGHT_SECONDS, passes)
-        is_worthwhile = larger.seconds <= NIGHT_SECONDS and larger.passes >= min(passes, MIN_PASSES_OF_LARGER_MODEL)
-        if is_worthwhile and (larger.computers or not ready):
-            overnight = larger
-    return fit(AUTO_MODEL, 1, QUICK_SECONDS, passes), overnight
+        def seconds(count: float) -> float:
+            cost = variant.mean_cost(count, max(1, len(helpers)))
+            return count * _job_seconds(spec, plan.samples_per_s / cost, helpers) / passes
+
+        usual = passes * variant.relative_passes
+        options = [most_passes * usual, *range(math.ceil(most_passes * usual) - 1, 0, -1)]
+        chosen = next((each for each in options if seconds(each) <= limit), options[-1])
+        epochs = None if chosen == usual and variant.model == planned.model else round(chosen, 2)
+        model = AUTO_MODEL if variant.model == planned.model else variant.model
+        return JobChoice(model, variant.is_quick, epochs, chosen, round(seconds(chosen)), len(helpers))
+
+    quick = next((each for each in variants if each.is_quick), planned)
+    if ready and all(each.is_tab for each in ready) and not planned.fits_tabs:
+        quick = planned = next((each for each in variants if each.fits_tabs), planned)
+    overnight = fit(planned, NIGHT_SECONDS, MAX_EXTRA_PASSES)
+    if overnight.passes < min(passes, MIN_OVERNIGHT_PASSES):
+        overnight = fit(quick, NIGHT_SECONDS, MAX_EXTRA_PASSES)
+    # A quick speech job spends its time on the first pass, and would be poor without the others.
+    return fit(quick, NIGHT_SECONDS if quick.is_quick else QUICK_SECONDS, 1), overnight
 
 
 def _job_seconds(spec: TrainingSpec, samples_per_s: float, computers: Sequence[Computer]) -> float:

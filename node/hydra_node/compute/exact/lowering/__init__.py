@@ -12,4 +12,15 @@ To support another operator, add a function to the module of its kind, and a cas
 from hydra_node.compute.exact.lowering import ctc, indexing, layers, pointwise, reductions, shapes, windows
 from hydra_node.compute.exact.lowering.registry import FACTORIES, OPERATORS, VIEWS
 
-__all__ = ["FACTORIES", "OPERATORS", "VIEWS", "ctc", "indexing", "layers", "pointwise", "reductions", "shapes", "windows"]
+__all__ = [
+    "FACTORIES",
+    "OPERATORS",
+    "VIEWS",
+    "ctc",
+    "indexing",
+    "layers",
+    "pointwise",
+    "reductions",
+    "shapes",
+    "windows",
+]

@@ -1,6 +1,6 @@
 """The lowering of connectionist temporal classification (Graves et al. 2006), the loss of `functional.ctc_loss`.
 
-A transcript of L labels has 2 L + 1 *states*: its labels, with a blank around each. The loss sums over all paths through
+A transcript of L labels has 2L + 1 *states*: its labels, with a blank around each. The loss sums over all paths through
 the states, frame by frame. A graph has no loops, so each frame adds nodes. To keep those few, the sums from the start
 and from the end advance together, and the backward pass needs no recursion of its own.
 """

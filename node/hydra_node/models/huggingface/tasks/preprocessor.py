@@ -20,6 +20,10 @@ from hydra_node.models.recipe import PromptFormat
 Batch = Mapping[str, Tensor]
 
 
+class UnusableRowError(InvalidRequestError):
+    """One row cannot be trained on, for a reason that the sponsor should hear of. The job goes on without it."""
+
+
 @dataclass
 class Preprocessor(ABC):
     """The base class of a training task, which turns dataset rows into samples and defines the loss on them.

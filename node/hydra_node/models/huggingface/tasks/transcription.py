@@ -26,7 +26,7 @@ from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import split_order
 from hydra_node.datasets import audio, sharded
-from hydra_node.datasets.columns import Row, with_role
+from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.events import with_progress
 from hydra_node.models.draft import IGNORE_INDEX, token_loss
 from hydra_node.models.exported.recognizer import amplify
@@ -64,6 +64,18 @@ _LEVELS_PER_UNIT = 127
 _BYTE_VALUES = [256**place for place in range(4)]  # of each byte in an int32
 
 
+def speech_columns(columns: Sequence[Column]) -> tuple[str, str]:
+    """Return the names of the column of recordings and of that of transcripts. Raises InvalidRequestError."""
+    recordings = [column.name for column in with_role(columns, "input") if column.kind == "audio"]
+    transcripts = [column.name for column in with_role(columns, "completion") if column.kind == "text"]
+    if len(recordings) != 1 or len(transcripts) != 1:
+        raise InvalidRequestError(
+            "transcription needs one column of recordings and one of transcripts",
+            remedy="put the recordings into a folder with a metadata.csv that has the columns file_name and text",
+        )
+    return recordings[0], transcripts[0]
+
+
 def choose_vocabulary(transcripts: Sequence[Sequence[int]]) -> set[int] | None:
     """Return the token IDs to which a speech job limits its loss and its export, or None if it needs all of Whisper's.
 
@@ -94,14 +106,7 @@ class Transcription(Preprocessor):
 
         This also decides which share of the clips is padded to the full 30 seconds.
         """
-        recordings = [column.name for column in with_role(self.columns, "input") if column.kind == "audio"]
-        transcripts = [column.name for column in with_role(self.columns, "completion") if column.kind == "text"]
-        if len(recordings) != 1 or len(transcripts) != 1:
-            raise InvalidRequestError(
-                "transcription needs one column of recordings and one of transcripts",
-                remedy="put the recordings into a folder with a metadata.csv that has the columns file_name and text",
-            )
-        [self._recording], [self._transcript] = recordings, transcripts
+        self._recording, self._transcript = speech_columns(self.columns)
         self.processor = whisper.load_processor(self.model, self.folder)
 
         language = self._choose_language(data, rows)

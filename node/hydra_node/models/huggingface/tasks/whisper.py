@@ -16,7 +16,7 @@ from torch.nn import functional
 
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.huggingface.tasks.text import load_tokenizer
-from hydra_node.models.recipe import ModelSize
+from hydra_node.models.recipe import Variant
 
 _KEPT_SETTINGS = (
     *("bos_token_id", "eos_token_id", "pad_token_id", "decoder_start_token_id", "no_timestamps_token_id"),
@@ -152,11 +152,15 @@ def record_clip_lengths(model: Any, seconds: Sequence[float], tokens: Sequence[i
     model.generation_config.max_length = min(model.config.max_target_positions, math.ceil(wanted))
 
 
-def compare_sizes(config: Any) -> list[ModelSize]:
+def compare_sizes(config: Any) -> list[Variant]:
     """Estimate the memory of whisper-tiny, -base and -small, and their training time relative to this `config`."""
 
     def work(layers: int, width: int) -> int:
         return layers * width * (width + _ATTENTION_WIDTH)
 
     planned = work(config.encoder_layers, config.d_model)
-    return [ModelSize(name, work(layers, width) / planned, memory) for name, (layers, width, memory) in _SIZES.items()]
+    costs = {name: (work(layers, width) / planned, memory) for name, (layers, width, memory) in _SIZES.items()}
+    return [
+        Variant(model=name, is_planned=cost == 1, relative_cost=cost, gigabytes=memory, fits_tabs=True)
+        for name, (cost, memory) in costs.items()
+    ]

@@ -11,26 +11,29 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hydra_node.compute.engine.program import Program
-from hydra_node.compute.inputs import open_program
+from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.datasets import sharded
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.splitting import split_dataset
 from hydra_node.errors import HydraError
-from hydra_node.evaluation.metrics import Metric
-from hydra_node.evaluation.results import Assessment, Validation
+from hydra_node.evaluation.metrics import Metric, Prediction
+from hydra_node.evaluation.results import Assessment, Decoding, Validation
 from hydra_node.events import report_stage
+from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported.baseline_model import BASELINE_FILE, BaselineMethod, BaselineModel
-from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, Recipe, Task, TransformersRecipe
+from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, Recipe, TransformersRecipe, decode_recipe
 from hydra_node.models.saving import read_recipe, save_model
+from hydra_node.models.speech import recognizers
 from hydra_node.roles.sponsor.jobs import records
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, read_trained
 from hydra_node.system import filesystem
 
 if TYPE_CHECKING:
     from hydra_node.evaluation.comparison import Contender
+    from hydra_node.evaluation.held_out import HeldOutRows
 
 _log = logging.getLogger(__name__)
 
@@ -70,18 +73,66 @@ class ExportCandidates:
     @cached_property
     def trained_folder(self) -> Path:
         """A temporary folder with the trained model, like an export but without the model card and the script."""
+        folder = self._network_folder
+        if self._speech and self._speech.uses_ngrams:
+            from hydra_node.evaluation.decoding import write_ngrams
+
+            decoding = self.assessment and self.assessment.decoding
+            written = self._validation.written if not decoding or decoding.uses_written else ()
+            if sentences := [*self._transcripts, *written]:
+                write_ngrams(folder, sentences, decoding)
+        return folder
+
+    @cached_property
+    def _network_folder(self) -> Path:
         return self._save("trained", read_trained(self.ipfs, self.trained, self.program))
+
+    @property
+    def _validation(self) -> Validation:
+        return self.trained.validation or Validation()
+
+    @cached_property
+    def _speech(self) -> recognizers.RecognizerKind | None:
+        return recognizers.kind_of(self.recipe)
+
+    @property
+    def _free_model(self) -> str:
+        """The published model that stands in for the untrained one, or "" if the job's own start is compared."""
+        return self._speech.free_model(is_default=self._validation.may_export_baseline) if self._speech else ""
+
+    @cached_property
+    def _transcripts(self) -> set[str]:
+        """The transcripts that a model with an n-gram model was trained on, or none if they have been erased."""
+        from hydra_node.evaluation.decoding import read_transcripts
+
+        assert isinstance(self.recipe, TransformersRecipe) and self.recipe.ctc
+        try:
+            train, _ = open_samples(self.ipfs, self.program).split(self.program.spec)
+            return read_transcripts(train, self.recipe.ctc.letters)
+        except (StorageError, KeyError) as error:
+            _log.warning("the export lacks the n-grams of its transcripts, and so makes more errors: %s", error)
+            return set()
+
+    @property
+    def chosen_recipe(self) -> Recipe:
+        """The description of the model to export. It differs from the job's if a published model has won."""
+        if self.exports_baseline and self._free_model:
+            return decode_recipe((self.baseline_folder / RECIPE_FILE).read_bytes())
+        return self.recipe
 
     @cached_property
     def baseline_folder(self) -> Path:
         """A temporary folder with the job's baseline or, if it has none, with the untrained model."""
         validation = self.trained.validation
+        if self._speech and self._free_model:
+            folder = self._save("untrained", None)
+            recipe = recognizers.save_free_model(self._free_model, self._speech.recipe, folder)
+            (folder / RECIPE_FILE).write_bytes(msgspec.json.encode(recipe))
+            return folder
         if not (validation and validation.baseline):
             folder = self._save("untrained", self.program.read_parameters())
-            if isinstance(self.recipe, TransformersRecipe) and self.recipe.task is Task.TRANSCRIPTION:
-                from hydra_node.models.huggingface.tasks.whisper import allow_all_tokens  # imports transformers
-
-                allow_all_tokens(folder)
+            if self._speech:
+                self._speech.restore_start(folder)
             return folder
         needs_pretrained_model = validation.baseline.method == BaselineMethod.EMBEDDINGS
         folder = self._save("free", self.program.read_parameters() if needs_pretrained_model else None)
@@ -101,10 +152,10 @@ class ExportCandidates:
         Raises:
             HydraError: The baseline may be exported, but nothing tells which of the two models is better.
         """
-        checkpoint = str(self.trained.checkpoint)
+        key = f"{self.trained.checkpoint}{self._validation.written_digest}{self._free_model}"
         validation = self.trained.validation
         may_export_baseline = bool(validation and validation.may_export_baseline) and not self.wants_trained
-        found = records.load_assessment(self.home, checkpoint) if self.home else None
+        found = records.load_assessment(self.home, key) if self.home else None
         if found is None:
             try:
                 found = self._assess()
@@ -112,7 +163,7 @@ class ExportCandidates:
                 found = self._assess_by_curve(error, is_required=may_export_baseline)  # not cached, so it is retried
             else:
                 if found and self.home:
-                    records.save_assessment(self.home, checkpoint, found)
+                    records.save_assessment(self.home, key, found)
         # A job that names its model can reach the same checkpoint as one that does not, and then finds its record.
         return found and msgspec.structs.replace(found, exports_baseline=found.prefers_baseline and may_export_baseline)
 
@@ -137,7 +188,7 @@ class ExportCandidates:
         if validation and validation.may_export_baseline and self.wants_trained:
             name += " (trained)"
         chosen = self.contender(name, self.chosen_folder)._replace(is_baseline=self.exports_baseline)
-        if not (with_alternative and validation and self.assessment):
+        if not (with_alternative and validation and self.assessment) or self._has_no_rival:
             return [chosen]
         if self.exports_baseline:
             return [
@@ -146,6 +197,11 @@ class ExportCandidates:
             ]
         other = "the baseline" if validation.baseline else "the untrained model"
         return [self.contender(other, self.baseline_folder), chosen]
+
+    @property
+    def _has_no_rival(self) -> bool:
+        """Whether the model is compared with one that writes nothing, which need not be built or run."""
+        return bool(self._speech and self._speech.starts_mute() and not self._free_model)
 
     def contender(self, name: str, folder: Path) -> "Contender":
         """Describe the exported model in `folder` for scoring on a test set, under the display name `name`.
@@ -182,9 +238,11 @@ class ExportCandidates:
         from hydra_node.evaluation.predictions import metric_of
 
         rows = HeldOutRows.open(self.ipfs, self.trained.spec, recipe, validation)
-        trained = rows.predict(self.trained_folder, "the trained model", EXAMPLES)
+        decoding, trained = self._run_trained(rows, EXAMPLES)
         reference = list(validation.baseline_predictions)
-        if not validation.baseline:
+        if self._has_no_rival:
+            reference = [each._replace(total=each.size, answer="") for each in trained]
+        elif not validation.baseline:
             reference = rows.predict(self.baseline_folder, "the untrained model", EXAMPLES)
         further = []
         if metric_of(recipe) is Metric.ACCURACY and len({each.truth for each in trained if each.size}) == 1:
@@ -192,7 +250,18 @@ class ExportCandidates:
         assessment = assess(metric_of(recipe), validation, trained, reference, further)
         if assessment is None:
             raise HydraError("no held-out row can be scored")
-        return assessment
+        return msgspec.structs.replace(assessment, decoding=decoding, free_model=self._free_model)
+
+    def _run_trained(self, rows: "HeldOutRows", examples: int) -> tuple[Decoding | None, list[Prediction]]:
+        """Return the trained model's answers for the held-out rows, with the best use of its n-grams if it has any."""
+        if not (self._speech and self._speech.uses_ngrams):
+            return None, rows.predict(self._network_folder, "the trained model", examples)
+        from hydra_node.evaluation.decoding import choose_decoding
+        from hydra_node.evaluation.predictions import clips_of
+
+        clips = clips_of(rows.recipe, rows.read("testing the trained model"))
+        recognizer = recognizers.load_ctc(self._network_folder)
+        return choose_decoding(recognizer, clips, self._transcripts, self._validation.written)
 
     def _assess_by_curve(self, error: Exception, *, is_required: bool) -> Assessment | None:
         """Compare the two models by their known scores, after `_assess` has raised `error`."""

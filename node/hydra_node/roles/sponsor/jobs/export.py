@@ -80,7 +80,7 @@ def write_folder(candidates: ExportCandidates, folder: Path, outcome: Outcome | 
         InsufficientMemoryError: The model does not fit in memory.
     """
     trained = candidates.trained
-    recipe = candidates.recipe
+    recipe = candidates.chosen_recipe
     card = _card(candidates, outcome)
     shutil.move(candidates.chosen_folder, folder)
     baseline_model = BaselineModel.read(folder)
@@ -125,7 +125,7 @@ def _card(candidates: ExportCandidates, outcome: Outcome | None) -> bytes:
         outcome = speakers.rename_in_outcome(outcome, candidates.pseudonyms.conceal)
     test_results = outcome_text.format_for_card(outcome)
     assessment = public_assessment(candidates)
-    return render_card(candidates.trained, candidates.recipe, assessment, test_results=test_results).encode()
+    return render_card(candidates.trained, candidates.chosen_recipe, assessment, test_results=test_results).encode()
 
 
 def describe_export(trained: TrainedModel, assessment: Assessment | None, path: Path, *further: str) -> ModelExported:

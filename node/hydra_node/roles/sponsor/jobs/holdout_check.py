@@ -19,7 +19,9 @@ def require_outside_data(test: str, sources: Iterable[str]) -> None:
         raise _part_of_the_data(test)
 
 
-def check_holdout(ipfs: IpfsClient, holdout: Holdout, dataset: Cid, sources: Iterable[str], report: Listener) -> None:
+def check_holdout(
+    ipfs: IpfsClient, holdout: Holdout, dataset: Cid, sources: Iterable[str], report: Listener
+) -> list[str]:
     """Read a whole test set as its evaluation will, and report its size and any warnings. Blocking.
 
     Args:
@@ -28,6 +30,9 @@ def check_holdout(ipfs: IpfsClient, holdout: Holdout, dataset: Cid, sources: Ite
         dataset: The CID of the job's dataset.
         sources: The paths or CIDs from which that dataset was made.
         report: Receives what was read.
+
+    Returns:
+        The transcripts, if the test set has recordings.
 
     Raises:
         InvalidDataError: The test set does not fit the training data, or lacks a column to group by.
@@ -42,6 +47,9 @@ def check_holdout(ipfs: IpfsClient, holdout: Holdout, dataset: Cid, sources: Ite
     with open_holdout(ipfs, holdout, training.used_columns(), note) as table:
         rows = HoldoutRows.read(table, training.used_columns())
         rows.groupings(holdout.group_by)
+        columns = {name: each for name, each in rows.columns.items() if each.role == "completion"}
+        texts = table.rows(columns) if training.has_recordings else ()
+        transcripts = [text or "" for _, row in texts for text in row.values()]
     overlap = rows.count_in(training)
     # One source can serve as both if it has a test split, which is not trained on.
     if _resolved(holdout.source) in map(_resolved, sources) and overlap > len(rows.places) / 2:
@@ -49,6 +57,7 @@ def check_holdout(ipfs: IpfsClient, holdout: Holdout, dataset: Cid, sources: Ite
     note(f"{pluralize(len(rows.places), 'row')}, kept on this machine")
     for warning in rows.warnings(overlap):
         report(Notice(f"warning: {warning}"))
+    return transcripts
 
 
 def _resolved(source: str) -> Path:

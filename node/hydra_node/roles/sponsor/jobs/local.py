@@ -101,7 +101,14 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
 
 
 def _train(
-    ipfs: IpfsClient, planned: JobPlan, path: Path, threads: int, report: Listener, *, stops_early: bool, states: StateCache
+    ipfs: IpfsClient,
+    planned: JobPlan,
+    path: Path,
+    threads: int,
+    report: Listener,
+    *,
+    stops_early: bool,
+    states: StateCache,
 ) -> TrainedModel:
     """Train in the folder `path`, measure checkpoints on the way, and return the best. Blocking."""
     spec = planned.spec

@@ -127,7 +127,7 @@ def render_card(
     facts = {
         "Title": job_title(spec),
         "Model": describe_model(spec),
-        "Weights": "float32",
+        "Weights": "float16" if isinstance(recipe, TransformersRecipe) and recipe.ctc else "float32",
         "Base model": origin.model,
         "Base model revision": origin.revision,
         "Base model license": (origin.model_license or "unknown") if origin.model else "",
@@ -158,6 +158,11 @@ def render_card(
             header["pipeline_tag"] = ""  # a pipeline would not use the baseline's output layer
         else:
             header = licenses.model_header("", origin.data_terms)
+    elif assessment and assessment.exports_baseline and assessment.free_model:
+        facts = {"Model": f"{assessment.free_model} as it is published, under its own license"}
+        header |= licenses.model_header("", ()) | {"base_model": assessment.free_model, "license_name": ""}
+        header.pop("base_model_license", None)
+        verification = "This model contains none of the job's training, which has given a worse one."
     elif assessment and assessment.exports_baseline:
         facts["Checkpoint"] = "before training, which has made the model worse"
     return _CARD.format(

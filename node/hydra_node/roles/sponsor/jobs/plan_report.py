@@ -42,11 +42,10 @@ def report_local_plan(request: JobRequest, plan: JobPlan, report: Listener, thre
     lines = _describe_training(request, plan, "they stay on this machine")
     micro_batches = math.ceil(plan.spec.global_batch / plan.micro_batch)
     cores = min(threads, micro_batches)  # further threads share a micro-batch, which gains little
-    duration = _local_duration(plan, cores)
-    lines["time"] = f"about {duration} on {pluralize(cores, 'core')}"
+    lines["time"] = f"about {_local_duration(plan, cores)} on {pluralize(cores, 'core')}"
     if plan.validation.samples:
         lines["time"] += ", and then the scoring of the held-out rows"
-    lines["sizes"] = _describe_sizes(plan, duration)
+    lines["sizes"] = _describe_sizes(plan, _local_duration(plan, cores), machines=1)
     lines["cost"] = "nothing"
     return _report_plan(request, plan, lines, report, is_paid=False)
 
@@ -122,7 +121,10 @@ def _report_plan(
         micro_batch=plan.micro_batch,
         samples_per_s=plan.samples_per_s,
         baseline=msgspec.to_builtins(baseline),
-        larger_models={each.name: each.relative_time for each in plan.other_sizes if each.relative_time > 1},
+        larger_models={
+            each.model: each.relative_cost for each in plan.variants if each.model and each.relative_cost > 1
+        },
+        variants=msgspec.to_builtins(list(plan.variants)),
         predicted=plan.predicted,
         appendix=details,
         **figures,
@@ -149,16 +151,15 @@ def _describe_baseline(plan: JobPlan) -> str:
     validation = plan.validation
     if validation.baseline:
         return describe_baseline(validation.baseline)
-    return (
-        "the untrained model, which is scored on the same rows" if validation.samples else "none: nothing is held out"
-    )
+    name = f"the untrained {plan.free_model}" if plan.free_model else "the untrained model"
+    return f"{name}, which is scored on the same rows" if validation.samples else "none: nothing is held out"
 
 
 def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> dict[str, str]:
     """Return the lines that hold wherever a job runs, by their labels."""
     spec = plan.spec
     check = plan.check
-    epochs = spec.steps * spec.global_batch / plan.train
+    epochs = _passes(plan)
     lines = {
         "title": job_title(spec),
         "model": spec.provenance.description,
@@ -192,7 +193,7 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: Resour
     lines = {
         "exchange": f"{spec.codec} vectors of {decimal(vector_format(spec).width)}",
         "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one core here",
-        "sizes": _describe_sizes(plan, _duration(plan, needs)),
+        "sizes": _describe_sizes(plan, _duration(plan, needs), spec.min_trainers),
         "seats": _describe_seats(plan, needs, seated_needs),
         "local": _compare_with_local(plan, needs, seated_needs),
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
@@ -206,19 +207,30 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: Resour
     return lines
 
 
-def _describe_sizes(plan: JobPlan, duration: timedelta) -> str:
-    """Say what each size of Whisper would take, given the planned model's `duration`. Empty for other models."""
+def _describe_sizes(plan: JobPlan, duration: timedelta, machines: int) -> str:
+    """Say what each way to train on some speech would take, given the planned job's `duration` on some `machines`."""
     sizes = []
-    for name, relative_time, gigabytes in plan.other_sizes:
-        estimated = timedelta(seconds=round(duration.total_seconds() * relative_time))
-        sizes.append(f"{name} {estimated} in {gigabytes} GB")
-    return f"{', '.join(sizes)}; a larger --model makes fewer errors" if sizes else ""
+    for variant in plan.variants:
+        work = variant.relative_passes * variant.mean_cost(variant.relative_passes * _passes(plan), machines)
+        estimated = timedelta(seconds=round(duration.total_seconds() * work / _mean_cost(plan, machines)))
+        name = variant.model or ("--quick" if variant.is_quick else "the default job")
+        sizes.append(f"{name} {estimated} in {variant.gigabytes} GB")
+    return f"{', '.join(sizes)}; a longer job makes fewer errors" if sizes else ""
+
+
+def _passes(plan: JobPlan) -> float:
+    return plan.spec.steps * plan.spec.global_batch / plan.train
+
+
+def _mean_cost(plan: JobPlan, machines: int) -> float:
+    """Return the mean time of a sample relative to its first time, since `machines` keep the frozen layers' results."""
+    return next((each.mean_cost(_passes(plan), machines) for each in plan.variants if each.is_planned), 1.0)
 
 
 def _local_duration(plan: JobPlan, cores: int = 1) -> timedelta:
     """Return how long this machine would take for an equally good model, with the batch that suits it."""
     samples = plan.worth * plan.spec.steps * plan.spec.global_batch
-    return timedelta(seconds=math.ceil(samples / plan.samples_per_s / cores))
+    return timedelta(seconds=math.ceil(samples * _mean_cost(plan, 1) / plan.samples_per_s / cores))
 
 
 def _duration(plan: JobPlan, needs: ResourceEstimate) -> timedelta:

@@ -61,7 +61,7 @@ class JobRequest(Options):
     parameters that do not require grad stay frozen. Seed its initialization, or a repeated request opens a second job.
     """
     data: Annotated["Source | Sequence[Source] | Data", Flag(common=True, repeatable=True)]
-    """File, folder, CID or campaign:N. Several are combined.
+    """File, folder, CID or campaign:N. Several are combined. Beside recordings, a .txt file is a written text.
 
     It may also be a `Campaign` or a `Dataset`. For a module, it is instead a mapping of arrays with one row per sample,
     or a map-style `torch.utils.data.Dataset` of mappings or tuples. Each item is read once, so random augmentation
@@ -149,6 +149,6 @@ class JobRequest(Options):
             raise InvalidOptionError(
                 "only your own code can run your module on a test set", remedy="remove --test, and use Job.load_into"
             )
-        inapplicable = ("task", "lora", "head_only", "max_length", "image_size", "target_language")
+        inapplicable = ("task", "lora", "head_only", "quick", "max_length", "image_size", "target_language")
         self.training.reject_changed("your own module", *inapplicable)
         self.columns.reject_changed("your own module")

@@ -8,6 +8,7 @@ Every member of a hosted network may read that folder, so the published record h
 
 from __future__ import annotations
 
+import hashlib
 import warnings
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
@@ -23,14 +24,18 @@ import msgspec
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import abbreviate, with_role
 from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.evaluation.metrics import Prediction
 from hydra_node.evaluation.results import Validation
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.recipe import AUTO_MODEL, ModuleRecipe, Task, TransformersRecipe
+from hydra_node.models.options import Note
+from hydra_node.models.recipe import AUTO_MODEL, ModuleRecipe, TransformersRecipe
 from hydra_node.models.saving import VALIDATION_FILE
+from hydra_node.models.speech import recognizers
+from hydra_node.models.speech.written_texts import WrittenTexts, spell_texts
 
 if TYPE_CHECKING:
     from hydra_node.models.draft import Draft
@@ -61,7 +66,7 @@ def publish_validation(validation: Validation, folder: Path) -> None:
     if not validation.dataset:
         return
     scores = tuple(Prediction(each.total, each.size) for each in validation.baseline_predictions)
-    public = msgspec.structs.replace(validation, speaker_names=(), baseline_predictions=scores)
+    public = msgspec.structs.replace(validation, speaker_names=(), written=(), baseline_predictions=scores)
     (folder / VALIDATION_FILE).write_bytes(msgspec.msgpack.encode(public))
 
 
@@ -121,9 +126,29 @@ def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> 
     return msgspec.structs.replace(validation, positions=_positions_of(validation.rows, draft))
 
 
+def with_written_texts(
+    ipfs: IpfsClient, validation: Validation, draft: Draft, written: WrittenTexts, note: Note
+) -> Validation:
+    """Add a speech job's `written` texts to its `validation`, without any sentence on which its model is scored."""
+    kind = recognizers.kind_of(draft.recipe)
+    if not (kind and written.texts):
+        return validation
+    if not kind.recipe.ctc:
+        note(f"WARNING: this model cannot learn from written texts, so it ignores {abbreviate(list(written.texts))}")
+        return validation
+    assert draft.split is not None
+    data = sharded.open_dataset(ipfs, Cid.parse(validation.dataset))
+    [column] = with_role(data.columns, "completion")
+    transcripts = [row[column.name] or "" for row in data]
+    trained = [transcripts[row] for row in draft.split.training]
+    lines = spell_texts(written.texts, kind.recipe.ctc.letters, trained, [*transcripts, *written.tested], note)
+    digest = hashlib.sha256(msgspec.msgpack.encode(list(written.texts.values()))).hexdigest()
+    return msgspec.structs.replace(validation, written=lines, written_digest=digest)
+
+
 def _positions_of(rows: Sequence[int], draft: Draft) -> tuple[tuple[int, ...], ...]:
     """Return `Validation.positions` for some held-out `rows`."""
-    if isinstance(draft.recipe, TransformersRecipe) and draft.recipe.task is Task.TRANSCRIPTION:
+    if recognizers.kind_of(draft.recipe):
         return ()  # an export transcribes sound, and a sample holds only a spectrogram
     wanted = set(rows)
     positions = defaultdict[int, list[int]](list)

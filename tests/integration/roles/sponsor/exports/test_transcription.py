@@ -19,7 +19,7 @@ from hydra_node.evaluation import outcome_text
 from hydra_node.evaluation.predictions import predict
 from hydra_node.models.exported.prediction_code import describe_usage
 from hydra_node.models.huggingface.tasks.whisper import allow_all_tokens, configure_decoding
-from hydra_node.roles.sponsor.jobs import plan
+from hydra_node.roles.sponsor.jobs import drafting
 from tests.support.recordings import recording, tone
 from tests.support.training.pretrained import save_model
 
@@ -119,7 +119,7 @@ def test_a_model_or_language_that_does_not_fit_is_refused(workshop, base):
 
 @pytest.mark.slow
 def test_a_job_on_speech_needs_no_model_and_its_errors_are_reported_by_speaker(workshop, base, monkeypatch):
-    monkeypatch.setattr(plan, "SPEECH_MODEL", str(base))
+    monkeypatch.setattr(drafting, "SPEECH_MODEL", str(base))
     root = workshop.root
     (root / "a.json").write_text(json.dumps([spoken(workshop, text) for text in PITCHES] * 4))
     tested = [spoken(workshop, "yes", seconds) | {"speaker": name} for name, seconds in (("ann", 1.4), ("bo", 1.6))]

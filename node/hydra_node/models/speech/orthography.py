@@ -9,7 +9,7 @@ import unicodedata
 from collections.abc import Iterable
 from typing import NamedTuple, Self
 
-from hydra_node.evaluation.letters import fold_letters
+from hydra_node.models.speech.letters import fold_letters
 
 JOINT = "\u2010"
 """Stands for punctuation between two letters, such as a hyphen, which other writers replace by a space or omit."""
@@ -28,6 +28,10 @@ _AS_LENGTH = {":": "ː", "·": "ˑ"}
 _INTONATION = re.compile('[\u055b\u055c\u055e\u055f\u05f4]|(?<=[א-ת])"(?=[א-ת])')
 """Armenian's marks of a question or stress, and Hebrew's of an acronym, which stand inside a word."""
 _SPACES = "\u0f0b\u0f0c\u1361、。"  # Tibetan's, Ethiopic's, and punctuation that no space follows
+_SYLLABLE_ENDS = "\u0f0b\u0f0c"  # which Tibetan writes after every syllable
+_CLICK = re.compile(r"[!‡](?=[^\W\d])")
+_UNSPACED_SCRIPTS = ("CJK ", "HIRAGANA ", "KATAKANA", "THAI ", "LAO ", "KHMER ", "MYANMAR ", "TAI ", "NEW TAI ", "YI ")
+"""How the names of letters begin in scripts without spaces between words."""
 _PASHTO = re.compile("[ټډړږښځڅڼۍ]")
 _ENOUGH_ARABIC = 20  # letters, among which a text in Pashto has one of its own
 _MAX_FINAL_PER_SURE = 4  # more colons at the ends of words are punctuation, and the few inside words are slips
@@ -76,6 +80,34 @@ class Orthography(NamedTuple):
         visible = "".join(each for each in text if unicodedata.category(each) != "Cf")
         spaced = "".join(map(_replace_punctuation, f" {visible}", visible, f"{visible[1:]} "))
         return [word for word in unicodedata.normalize("NFC", spaced).split() if word.strip("'")]
+
+    def spell(self, text: str) -> str:
+        """Return what a recognizer learns to write for a text: its own letters, without the punctuation around words.
+
+        Unlike `words`, this keeps the case, and replaces no letter by one that looks the same.
+        """
+        text = unicodedata.normalize("NFD", text)
+        if not self.has_edge_apostrophes:
+            text = _QUOTATION.sub(r"\1", text)
+        text = "".join(each for each in _INTONATION.sub("", text) if _is_written(each))
+        patterns = (_INNER_LENGTH, _CLICK, *[_POSSIBLE_LENGTH] * self.marks_length)
+        letters = {mark.start() for pattern in patterns for mark in pattern.finditer(text.lower())}
+        spelled = []
+        for place, around in enumerate(zip(f" {text}", text, f"{text[1:]} ", strict=False)):
+            is_letter = place in letters or ord(around[1]) in _APOSTROPHES or around[1] in _SYLLABLE_ENDS
+            spelled.append(around[1] if is_letter or _replace_punctuation(*around) != " " else " ")
+        words = unicodedata.normalize("NFC", "".join(spelled)).split()
+        return " ".join(word for word in words if word.translate(_APOSTROPHES).strip("'"))
+
+
+def is_unspaced(character: str) -> bool:
+    """Return whether a character is a letter of a script that has no spaces between its words."""
+    return character.isalpha() and unicodedata.name(character, "").startswith(_UNSPACED_SCRIPTS)
+
+
+def _is_written(character: str) -> bool:
+    """Return whether a character is part of the spelling or a space. Of the invisible ones, only the joiners are."""
+    return character.isspace() or character in "\u200c\u200d" or unicodedata.category(character) not in ("Cc", "Cf")
 
 
 def _replace_punctuation(before: str, character: str, after: str) -> str:

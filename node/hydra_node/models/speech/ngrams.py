@@ -1,0 +1,96 @@
+"""Count a model of letter n-grams, with interpolated Kneser-Ney smoothing (Chen and Goodman 1999).
+
+A space stands before and after each sentence, in place of the usual symbols for its start and end. Word lists then
+count like sentences, and so do the pieces into which a long recording is cut.
+"""
+
+import math
+import re
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
+
+from hydra_node.models.exported.ctc_decoding import SPACE
+from hydra_node.models.speech.orthography import is_unspaced
+
+MAX_CHARACTERS = 5_000_000
+"""The most written text that a speech job takes, which is more than a Bible. Its n-grams fit a laptop's memory."""
+_ORDERS = {100: 7, 600: 5}  # by the most letters of an alphabet and of a syllabary
+_ORDER_OF_CHARACTERS = 3
+_NEVER = -99
+
+
+def arpa_lines(sentences: Iterable[str], letters: str) -> Iterator[str]:
+    """Yield the lines of an ARPA file with the n-grams of some `sentences`, which consist of a model's `letters`.
+
+    A sentence that many people have read counts once.
+    """
+    order = next((each for size, each in _ORDERS.items() if len(letters) <= size), _ORDER_OF_CHARACTERS)
+    counts = _count({f" {each} " for each in sentences if each}, order)
+    counts[0].update(dict.fromkeys(letters, 0))
+    counts = list(filter(None, counts))
+    yield "\\data\\\n"
+    yield from (f"ngram {size}={len(each) + 3 * (size == 1)}\n" for size, each in enumerate(counts, 1))
+
+    lower = {"": 1 / len(letters)}
+    discount, totals, backoffs = _contexts(counts[0])
+    for size, level in enumerate(counts, 1):
+        yield f"\n\\{size}-grams:\n"
+        if size == 1:
+            yield from (f"{_NEVER}\t{name}\t0\n" for name in ("<unk>", "<s>", "</s>"))
+        lower = {
+            ngram: max(count - discount, 0) / totals[ngram[:-1]] + backoffs[ngram[:-1]] * lower[ngram[1:]]
+            for ngram, count in level.items()
+        }
+        discount, totals, backoffs = _contexts(counts[size] if size < len(counts) else Counter())
+        for ngram in sorted(lower):
+            backoff = f"\t{math.log10(backoffs[ngram]):.3f}" if ngram in backoffs else ""
+            yield f"{math.log10(lower[ngram]):.3f}\t{' '.join(ngram.replace(' ', SPACE))}{backoff}\n"
+    yield "\n\\end\\\n"
+
+
+def _count(sentences: Collection[str], order: int) -> list[Counter[str]]:
+    """Return the counts for each length from 1. A shorter n-gram counts the different letters that precede it."""
+    counts = [Counter(each[end - order : end] for each in sentences for end in range(order, len(each) + 1))]
+    for size in range(order - 1, 0, -1):
+        level = Counter(ngram[1:] for ngram in counts[0])
+        level.update(each[:size] for each in sentences if len(each) >= size > 1)  # nothing precedes these
+        counts.insert(0, level)
+    return counts
+
+
+def _contexts(counts: Counter[str]) -> tuple[float, Counter[str], dict[str, float]]:
+    """Return the discount for some n-grams, and for each of their contexts its total count and its backoff weight."""
+    frequencies = Counter(counts.values())
+    discount = min(0.95, max(0.5, frequencies[1] / max(1, frequencies[1] + 2 * frequencies[2])))
+    totals = Counter[str]()
+    for ngram, count in counts.items():
+        totals[ngram[:-1]] += count
+    kinds = Counter(ngram[:-1] for ngram, count in counts.items() if count)
+    return discount, totals, {context: discount * kinds[context] / total for context, total in totals.items()}
+
+
+def without_sentences(texts: Iterable[str], held_out: Collection[str]) -> list[str]:
+    """Cut each of the `held_out` sentences out of some `texts`, and return what remains around them.
+
+    A sentence is found even if it spans several of the texts, as in a book with lines of a fixed width, or if it has
+    other spaces there. In a script with spaces, it must begin and end with a word.
+    """
+    joined = "\n".join(texts)
+    places = [found.start() for found in re.finditer(r"\S", joined)]
+    compact = "".join(joined.split())
+    kept = list(joined)
+    for sentence in filter(None, held_out):
+        wanted = sentence.replace(" ", "")
+        start = compact.find(wanted)
+        while start >= 0:
+            first, last = places[start], places[start + len(wanted) - 1]
+            if not (_joins(joined, first) or _joins(joined, last + 1)):
+                kept[first : last + 1] = "\n" * (last + 1 - first)
+            start = compact.find(wanted, start + 1)
+    return [line.strip() for line in "".join(kept).split("\n") if line.strip()]
+
+
+def _joins(text: str, place: int) -> bool:
+    """Return whether `place` lies inside a word, in a script that parts its words by spaces."""
+    pair = text[max(0, place - 1) : place + 1]
+    return 0 < place < len(text) and not any(each.isspace() or is_unspaced(each) for each in pair)
