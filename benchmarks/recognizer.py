@@ -1,25 +1,27 @@
-"""A speech recognizer from one machine, beside the usual recipe of transformers and PEFT.
+"""Speech recognizers from one machine: their errors on unseen clips, and what they cost to train.
 
-    python -m benchmarks.recognizer ARCHIVE [--epochs N] [--contenders base hydra plain] [--in-use] [--json OUT]
+    python -m benchmarks.recognizer ARCHIVE [--clips N] [--contenders hydra quick whisper plain] [--json OUT]
 
 ARCHIVE is a tar file with the folders `train` and `test`, each of which has recordings and a metadata.csv with the
-columns `file_name` and `text`. Its name is the case. Every contender is whisper-tiny, and is scored on `test`.
+columns `file_name` and `text`. Its name is the case. If `test` has the column `speaker`, each speaker also has a case.
 
-- `base` is the published model, told the language that it hears most often.
-- `hydra` is the export of `job create --local`, decoded by the code on its card. Without `--epochs`, the job has its
-  default length. It holds out a part of `train`.
-- `plain` trains LoRA adapters on all of `train`, with windows of 30 seconds. Its default is five epochs.
+- `hydra` is the export of `job create --local`, decoded by the code on its card. It holds out a part of `train`.
+- `quick` is that of the same command with `--quick`, and `whisper` with `--model openai/whisper-tiny`.
+- `plain` is the usual recipe of transformers and PEFT for the whole encoder. See `benchmarks.support.plain_recognizer`.
 
-`cpu_seconds` of `hydra` cover the whole command: imports, the plan, the validation curve, the transcripts of the
-held-out clips by both models, and the export. Those of `plain` cover loading, features and training. Neither includes
-the test set. `plain` uses one thread, with which torch takes the least CPU time, and `hydra` uses all cores.
+Each contender has one thread, and begins with an empty cache. `cpu_seconds` of Hydra's jobs cover the whole command:
+imports, the plan, the validation curve, the transcripts of the held-out clips, and the export. Those of `plain` cover
+loading, features and training. Neither includes the test set. `pass_cpu_seconds` divide Hydra's whole time by its
+passes over the training clips, and only the time of `plain`'s steps by its passes.
 
-`--in-use` adds the character error of Hydra's export in other uses, as contenders such as `hydra, delayed`. See
-`harness.recognizers.errors_in_use`.
+`--in-use` adds the character error of an export in other uses, as contenders such as `hydra, delayed`. See
+`harness.recognizers.errors_in_use`. With `--out`, a repeated command does not train the finished contenders again.
 """
 
 import argparse
+import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -31,94 +33,114 @@ from pathlib import Path
 import torch
 import transformers
 
-from benchmarks.support import result
+from benchmarks.support import plain_recognizer, result
 from harness import recognizers
 from harness.error_rates import character_error, word_error
-from harness.recognizers import Recognizer
-from hydra_node.evaluation.transcripts import repeats_itself
+from harness.recognizers import Recordings
+from hydra_node.models.recipe import SMALL_SPEECH_MODEL
 from hydra_node.system import allocator
 
 MODE = result.Mode.LOCAL
-PLAIN_EPOCHS = 5
+UNITS = {"cpu_seconds": "s", "pass_cpu_seconds": "s", "peak_bytes": "B"}
 
 
 class Contender(StrEnum):
-    BASE = auto()
     HYDRA = auto()
+    QUICK = auto()
+    WHISPER = auto()
     PLAIN = auto()
 
 
-def note(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)
+FLAGS = {Contender.HYDRA: [], Contender.QUICK: ["--quick"], Contender.WHISPER: ["--model", SMALL_SPEECH_MODEL]}
 
 
-def cpu_seconds() -> float:
-    """Return the CPU time of this process and of its children that have ended."""
-    times = os.times()
-    return time.process_time() + times.children_user + times.children_system
+def train_with_hydra(arguments: list, export: Path, clips: int) -> dict[str, float]:
+    """Run a local job on so many `clips`, unless its export exists, and return what it cost, by metric."""
+    record = export.with_suffix(".json")
+    if not record.exists():
+        command = [sys.executable, "-m", "hydra_node", "job", "create", "--local", *arguments, "--out", export]
+        with tempfile.TemporaryDirectory() as home:
+            settings = {"HYDRA_HOME": home, "HYDRA_THREADS": "1", "OMP_NUM_THREADS": "1"}
+            job = subprocess.Popen(command, stdout=sys.stderr, env=os.environ | settings)
+            _, status, usage = os.wait4(job.pid, 0)
+        if status:
+            sys.exit(f"the job for {export.name} has failed")
+        peak = usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+        record.write_text(json.dumps({"cpu_seconds": usage.ru_utime + usage.ru_stime, "peak_bytes": peak}))
+    costs = json.loads(record.read_text())
+    return costs | {"pass_cpu_seconds": costs["cpu_seconds"] / passes_taken(export, clips)}
 
 
-def train_with_hydra(data: Path, export: Path, epochs: float | None) -> None:
-    length = ["--epochs", str(epochs)] if epochs else []
-    command: list[str | Path] = [
-        Path(sys.executable).with_name("hydra-node"),
-        "job",
-        "create",
-        "--local",
-        "--data",
-        data,
-        "--out",
-        export,
-    ]
-    with tempfile.TemporaryDirectory() as home:
-        subprocess.run([*command, *length], check=True, stdout=sys.stderr, env=os.environ | {"HYDRA_HOME": home})
+def passes_taken(export: Path, clips: int) -> float:
+    """Return how often a job on so many `clips` has seen each of those that it did not hold out."""
+    card = (export / "README.md").read_text(encoding="utf-8").replace(",", "")
+    [batch] = re.findall(r"^- Training: \d+ steps of (\d+) samples", card, re.MULTILINE)
+    steps = max(map(int, re.findall(r"^\| \**(\d+)", card, re.MULTILINE)))
+    held_out = json.loads((export / "metrics.json").read_bytes())["after"]["samples"]
+    return steps * int(batch) / (clips - held_out)
+
+
+def error_rows(case: str, contender: str, test: Recordings, heard: list[str]) -> Iterator[result.Row]:
+    """Yield the errors of the transcripts `heard` on the whole test, and for each of its speakers."""
+    groups = {case: range(len(heard))} | {
+        f"{case} {speaker}": [row for row, each in enumerate(test.speakers) if each == speaker]
+        for speaker in sorted(set(test.speakers) - {""})
+    }
+    for name, rows in groups.items():
+        texts = [test.texts[row] for row in rows], [heard[row] for row in rows]
+        yield result.row(name, contender, "character_error", "", [character_error(*texts)])
+        yield result.row(name, contender, "word_error", "", [word_error(*texts)])
 
 
 def measure(contender: Contender, options: argparse.Namespace, data: Path, scratch: Path) -> Iterator[result.Row]:
     """Train and score one contender on the unpacked archive `data`."""
     case = options.archive.name
-    export = options.out or scratch / "model"
-    started = cpu_seconds()
-    recognize: Recognizer
-    if contender is Contender.HYDRA:
-        train_with_hydra(data / "train", export, options.epochs)
-        seconds = cpu_seconds() - started
-        recognize = recognizers.exported(export)
+    export = (options.out or scratch) / contender
+    train, test = (recognizers.list_recordings(data / split) for split in ("train", "test"))
+    if contender is Contender.PLAIN:
+        started = time.process_time()
+        recognize, pass_seconds = plain_recognizer.train(train, options.epochs, options.plain_steps)
+        costs = {"pass_cpu_seconds": pass_seconds}
+        if options.plain_steps is None:
+            costs["cpu_seconds"] = time.process_time() - started
     else:
-        epochs = 0 if contender is Contender.BASE else options.epochs or PLAIN_EPOCHS
-        recognize = recognizers.train_plainly(recognizers.list_recordings(data / "train"), epochs, note)
-        seconds = cpu_seconds() - started if epochs else 0.0
-    yield result.row(case, contender, "cpu_seconds", "s", [seconds])
-
-    test = recognizers.list_recordings(data / "test")
-    heard = recognize(test.paths)
-    yield result.row(case, contender, "character_error", "", [character_error(test.texts, heard)])
-    yield result.row(case, contender, "word_error", "", [word_error(test.texts, heard)])
-    yield result.row(case, contender, "loops", "clips", [sum(map(repeats_itself, test.texts, heard))])
-    if contender is Contender.HYDRA and options.in_use:
+        length = ["--epochs", str(options.epochs)] if options.epochs else []
+        costs = train_with_hydra(["--data", data / "train", *FLAGS[contender], *length], export, len(train.paths))
+        recognize = recognizers.exported(export)
+    for metric, value in costs.items():
+        yield result.row(case, contender, metric, UNITS[metric], [value])
+    if "cpu_seconds" in costs:
+        yield from error_rows(case, contender, test, recognize(test.paths))
+    if options.in_use and contender is not Contender.PLAIN:
         for use, error in recognizers.errors_in_use(export, test, scratch).items():
-            yield result.row(case, f"hydra, {use}", "character_error", "", [error])
+            yield result.row(case, f"{contender}, {use}", "character_error", "", [error])
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("archive", type=Path, metavar="ARCHIVE")
+    parser.add_argument("--clips", type=int, metavar="N", help="train on the first N rows")
     parser.add_argument("--epochs", type=float, help="passes over the training clips")
     parser.add_argument("--contenders", nargs="+", type=Contender, default=list(Contender))
-    parser.add_argument("--in-use", action="store_true", help="also try delays, a long recording and faster-whisper")
-    parser.add_argument("--out", type=Path, help="keep Hydra's export in this new folder")
+    parser.add_argument("--plain-steps", type=int, metavar="N", help="only time N steps of `plain`")
+    parser.add_argument("--in-use", action="store_true", help="also try delays, a long recording and another runtime")
+    parser.add_argument("--out", type=Path, help="keep Hydra's exports in this folder")
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
     MODE.announce()
     allocator.retain_freed_memory()
     torch.set_num_threads(1)
     transformers.logging.set_verbosity_error()
+    if options.out:
+        options.out = options.out.absolute()
+        options.out.mkdir(parents=True, exist_ok=True)
     rows = []
     with tempfile.TemporaryDirectory() as scratch:
         data = recognizers.unpack(options.archive, Path(scratch, "data"))
+        recognizers.keep_first(data / "train", options.clips)
         for contender in options.contenders:
             for row in measure(contender, options, data, Path(scratch)):
-                print("{case:<24}{contender:<34}{metric:<17}{median:10.3f}".format(**row), flush=True)
+                print("{case:<28}{contender:<34}{metric:<17}{median:14.3f}".format(**row), flush=True)
                 rows.append(row)
                 result.write(options.json, "recognizer", rows, ("torch", "transformers", "peft"), mode=MODE)
 

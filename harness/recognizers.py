@@ -1,32 +1,27 @@
-"""Use a speech model as its owners would, and train one as they would without Hydra.
+"""Use a speech model as its owners would.
 
 An archive is a tar file with the folders `train` and `test`. Each has recordings and a metadata.csv with the columns
-`file_name` and `text`. A recognizer is a function from the paths of recordings to their transcripts.
+`file_name`, `text` and perhaps `speaker`. A recognizer maps the paths of recordings to their transcripts.
 """
 
 import csv
-import math
 import re
 import subprocess
 import sys
 import tarfile
-import unicodedata
-from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import chdir
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
-import peft
 import torch
 import transformers
-from torch.nn.utils.rnn import pad_sequence
 
 from harness.error_rates import character_error
 from hydra_node.datasets import audio
 from hydra_node.models.exported import recognizer
-from hydra_node.models.recipe import SPEECH_MODEL
+from hydra_node.models.exported.ctc_decoding import DECODING_FILE
 
 Recognizer = Callable[[Sequence[Path]], list[str]]
 
@@ -36,16 +31,13 @@ JOINED_CLIPS = 20
 _ROOM_NOISE = 0.002
 _DECODED_AT_ONCE = 8
 
-# The usual recipe, with the rank, the batch and the rate that Hydra's job also has.
-_ADAPTED_LAYERS = ["q_proj", "k_proj", "v_proj", "out_proj", "fc1", "fc2"]
-_RANK, _BATCH, _MICRO_BATCH, _LEARNING_RATE = 16, 16, 2, 2e-3
-
 
 class Recordings(NamedTuple):
-    """The `paths` of some recordings, and their true `texts`."""
+    """The `paths` of some recordings, their true `texts`, and their `speakers`, who may be unknown."""
 
     paths: list[Path]
     texts: list[str]
+    speakers: Sequence[str] = ()
 
 
 def unpack(archive: Path, folder: Path) -> Path:
@@ -63,12 +55,28 @@ def unpack(archive: Path, folder: Path) -> Path:
 def list_recordings(folder: Path) -> Recordings:
     with (folder / "metadata.csv").open(encoding="utf-8-sig", newline="") as file:
         rows = list(csv.DictReader(file))
-    return Recordings([folder / row["file_name"] for row in rows], [row["text"] for row in rows])
+    speakers = [row.get("speaker", "") for row in rows]
+    return Recordings([folder / row["file_name"] for row in rows], [row["text"] for row in rows], speakers)
+
+
+def keep_first(folder: Path, clips: int | None) -> None:
+    """Delete all recordings of a folder after the first `clips`, and their rows. None keeps all."""
+    if clips is None:
+        return
+    paths = list_recordings(folder).paths
+    for path in set(paths[clips:]) - set(paths[:clips]):
+        path.unlink()
+    with (folder / "metadata.csv").open(encoding="utf-8-sig", newline="") as file:
+        rows = list(csv.reader(file))
+    with (folder / "metadata.csv").open("w", encoding="utf-8", newline="") as file:
+        csv.writer(file).writerows(rows[: 1 + clips])
 
 
 def exported(folder: Path) -> Recognizer:
-    """Return the functions on an export's card, applied to several recordings at once."""
+    """Return the functions on an export's card. Whisper's are applied to several recordings at once."""
     names = _run_card(folder, blocks=1)
+    if (folder / DECODING_FILE).exists():
+        return lambda paths: list(map(names["predict"], paths))
     return lambda paths: names["transcribe"](names["model"], names["processor"], list(map(names["read_sound"], paths)))
 
 
@@ -99,12 +107,18 @@ def in_faster_whisper(folder: Path) -> tuple[Recognizer, Recognizer]:
     return lambda paths: list(map(names["predict_faster"], paths)), lambda paths: list(map(with_defaults, paths))
 
 
+def in_onnx_runtime(folder: Path) -> Recognizer:
+    """Convert a CTC export in place, and return ONNX Runtime with weights in 8 bits, both as the card says."""
+    names = _run_card(folder, blocks=3)
+    return lambda paths: list(map(names["predict"], paths))
+
+
 def errors_in_use(export: Path, test: Recordings, scratch: Path) -> dict[str, float]:
     """Return an export's character error on some recordings, in each way in which people use a recognizer.
 
-    `recorded` is the error of the card's code. `delayed` has silence before each clip, and uses transformers alone,
-    which does not trim it. `joined` is that of `predict.py` on one recording of the first clips with short pauses, and
-    `separate` that of the same clips one by one.
+    `recorded` is the error of the card's code. `delayed` has silence before each clip; for Whisper it uses transformers
+    alone, which does not trim that. `joined` is the error of `predict.py` on one recording of the first clips with short
+    pauses, and `separate` that of the same clips one by one. The others are the runtimes that the card shows.
     """
     sounds = [recognizer.read_sound(str(path)) for path in test.paths]
     random = np.random.default_rng(0)
@@ -115,71 +129,25 @@ def errors_in_use(export: Path, test: Recordings, scratch: Path) -> dict[str, fl
         (scratch / name).write_bytes(audio.encode((sound.clip(-1, 1) * (audio.FULL_SCALE - 1)).astype(np.int16)))
         return scratch / name
 
-    heard = exported(export)(test.paths)
+    recognize = exported(export)
+    heard = recognize(test.paths)
     delayed = [save(f"delayed-{number}.wav", [sound], SILENCE_SECONDS) for number, sound in enumerate(sounds)]
-    model = transformers.WhisperForConditionalGeneration.from_pretrained(export, dtype=torch.float32)
-    generate = in_transformers(model, transformers.WhisperProcessor.from_pretrained(export))
-    command: list[str | Path] = [
-        sys.executable,
-        export / "predict.py",
-        save("joined.wav", sounds[:JOINED_CLIPS], PAUSE_SECONDS),
-    ]
+    long_recording = save("joined.wav", sounds[:JOINED_CLIPS], PAUSE_SECONDS)
+    command: list[str | Path] = [sys.executable, export / "predict.py", long_recording]
     joined = subprocess.run(command, check=True, stdout=subprocess.PIPE, encoding="utf-8").stdout
-    as_on_the_card, with_defaults = in_faster_whisper(export)
+    if (export / DECODING_FILE).exists():
+        runtimes = {"ONNX Runtime": in_onnx_runtime(export)}
+    else:
+        model = transformers.WhisperForConditionalGeneration.from_pretrained(export, dtype=torch.float32)
+        recognize = in_transformers(model, transformers.WhisperProcessor.from_pretrained(export))
+        runtimes = dict(zip(["faster-whisper", "faster-whisper's defaults"], in_faster_whisper(export), strict=True))
     return {
         "recorded": character_error(test.texts, heard),
-        "delayed": character_error(test.texts, generate(delayed)),
+        "delayed": character_error(test.texts, recognize(delayed)),
         "separate": character_error(test.texts[:JOINED_CLIPS], heard[:JOINED_CLIPS]),
         "joined": character_error([" ".join(test.texts[:JOINED_CLIPS])], [joined]),
-        "faster-whisper": character_error(test.texts, as_on_the_card(test.paths)),
-        "faster-whisper's defaults": character_error(test.texts, with_defaults(test.paths)),
+        **{name: character_error(test.texts, each(test.paths)) for name, each in runtimes.items()},
     }
-
-
-def train_plainly(train: Recordings, epochs: float, note: Callable[[str], None]) -> Recognizer:
-    """Fine-tune the default model with transformers and PEFT on windows of 30 s. With 0 `epochs`, it stays as it is.
-
-    The language is the one that the model hears most often. As in Hydra, a limit on the length ends repetitions.
-    """
-    torch.manual_seed(0)
-    processor = transformers.WhisperProcessor.from_pretrained(SPEECH_MODEL)
-    model: Any = transformers.WhisperForConditionalGeneration.from_pretrained(SPEECH_MODEL, dtype=torch.float32)
-    tokenizer = processor.tokenizer
-    [(token, _)] = Counter(model.detect_language(_features(processor, train.paths[:8])).tolist()).most_common(1)
-    language = tokenizer.decode([token]).strip("<|>")
-    tokenizer.set_prefix_tokens(language=language, task="transcribe", predict_timestamps=False)
-    limit = model.config.max_target_positions
-    # The model itself puts the first token before the labels.
-    labels = [
-        torch.tensor(tokenizer(" " + unicodedata.normalize("NFC", text)).input_ids[1:limit]) for text in train.texts
-    ]
-    settings = {"language": language, "task": "transcribe", "max_length": min(limit, 2 * max(map(len, labels)) + 16)}
-    if not epochs:
-        return in_transformers(model, processor, **settings)
-
-    features = torch.cat([_features(processor, [path]) for path in train.paths])
-    adapted: Any = peft.get_peft_model(
-        model, peft.LoraConfig(r=_RANK, lora_alpha=2 * _RANK, target_modules=_ADAPTED_LAYERS)
-    )
-    weights = [each for each in adapted.parameters() if each.requires_grad]
-    order = torch.cat([torch.randperm(len(labels)) for _ in range(math.ceil(epochs))])
-    batches = order[: round(epochs * len(labels))].split(_BATCH)
-    optimizer = torch.optim.AdamW(weights, _LEARNING_RATE, weight_decay=0.01, fused=True)
-    schedule = transformers.get_linear_schedule_with_warmup(optimizer, len(batches) // 10, len(batches))
-    for step, batch in enumerate(batches, 1):
-        targets = sum(len(labels[row]) for row in batch)
-        for part in batch.split(_MICRO_BATCH):
-            padded = pad_sequence([labels[row] for row in part], batch_first=True, padding_value=-100)
-            loss = adapted(input_features=features[part], labels=padded, use_cache=False).loss
-            (loss * (padded >= 0).sum() / targets).backward()
-        torch.nn.utils.clip_grad_norm_(weights, 1.0)
-        optimizer.step()
-        schedule.step()
-        optimizer.zero_grad()
-        note(f"plain: step {step} of {len(batches)}")
-    return in_transformers(
-        adapted.merge_and_unload(), processor, suppress_tokens=[], begin_suppress_tokens=[], **settings
-    )
 
 
 def _features(processor: Any, paths: Sequence[Path]) -> Any:
