@@ -33,7 +33,7 @@ from examples.demo.cluster import SPONSOR, Cluster, Node
 from harness.specs import UNKNOWN_DIGEST
 from hydra_node.compute.spec import TrainingSpec, parse
 from hydra_node.protocol.jobs import certification_timing, deterrence, estimate, pricing
-from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE
+from hydra_node.roles.sponsor.jobs.planning.plan import DEFAULT_AUDIT_RATE
 from hydra_node.system.supervisor import Event
 from hydra_validator.audit.timing import AuditTiming
 

@@ -52,12 +52,12 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.hyperparameters import ADAMW, Defaults, finetuning_defaults, optimizer_fields
 from hydra_node.models.options import TrainingOptions
-from hydra_node.models.recipe import SPEECH_MODEL, Task
+from hydra_node.models.recipe import SMALL_SPEECH_MODEL, Task
 from hydra_node.protocol.jobs.estimate import UNPUNCHED_SHARE
 from hydra_node.roles.sponsor.jobs.candidates import open_candidates
-from hydra_node.roles.sponsor.jobs.crowd import CROWD_SEATS, Crowd, LinkKind
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
-from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
+from hydra_node.roles.sponsor.jobs.planning.crowd import CROWD_SEATS, Crowd, LinkKind
+from hydra_node.roles.sponsor.jobs.planning.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 from hydra_node.system import allocator
@@ -196,7 +196,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("archive", type=Path, metavar="ARCHIVE")
     parser.add_argument("--epochs", type=float, default=2, help="passes of one machine over the training clips")
     parser.add_argument("--cases", nargs="+", choices=CASES, default=list(CASES))
-    parser.add_argument("--model", default=SPEECH_MODEL, help="a folder with another Whisper, for a quick test")
+    parser.add_argument("--model", default=SMALL_SPEECH_MODEL, help="a folder with another Whisper, for a quick test")
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args(argv)
     MODE.announce()

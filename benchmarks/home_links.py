@@ -79,8 +79,8 @@ from hydra_node.devnet.chains import CHAIN_ID
 from hydra_node.errors import HydraError
 from hydra_node.events import Topic
 from hydra_node.models.huggingface.base_model import locate
-from hydra_node.models.recipe import SPEECH_MODEL
-from hydra_node.roles.sponsor.jobs.crowd import MIN_SEATS, Crowd
+from hydra_node.models.recipe import SMALL_SPEECH_MODEL
+from hydra_node.roles.sponsor.jobs.planning.crowd import MIN_SEATS, Crowd
 from hydra_node.system import allocator
 from hydra_node.system.processes import KILL
 
@@ -433,7 +433,7 @@ def main() -> None:
     report = Report(arguments.json, arguments.seed)
     if not arguments.others and arguments.case != ["homes"]:
         report.details["absent"]["hivemind"] = "pass an interpreter that has it with --others"
-    for case, model in (("homes", SPEECH_MODEL), ("lora", arguments.model)):
+    for case, model in (("homes", SMALL_SPEECH_MODEL), ("lora", arguments.model)):
         if case in arguments.case:
             locate(model, note)
     os.environ["HF_HUB_OFFLINE"] = "1"  # the namespaces cannot reach the hub

@@ -53,9 +53,9 @@ from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import AUTO_MODEL
 from hydra_node.models.saving import save_model
 from hydra_node.roles.sponsor.jobs.candidates import open_candidates
-from hydra_node.roles.sponsor.jobs.drafting import gather
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
-from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
+from hydra_node.roles.sponsor.jobs.planning.drafting import gather
+from hydra_node.roles.sponsor.jobs.planning.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 

@@ -54,19 +54,23 @@ class Contender(StrEnum):
 FLAGS = {Contender.HYDRA: [], Contender.QUICK: ["--quick"], Contender.WHISPER: ["--model", SMALL_SPEECH_MODEL]}
 
 
+def run_job(arguments: list, export: Path, **environment: str) -> dict[str, float]:
+    """Run a local job in a new home, and return what it cost, by metric."""
+    command = [sys.executable, "-m", "hydra_node", "job", "create", "--local", *arguments, "--out", export]
+    with tempfile.TemporaryDirectory() as home:
+        job = subprocess.Popen(command, stdout=sys.stderr, env=os.environ | environment | {"HYDRA_HOME": home})
+        _, status, usage = os.wait4(job.pid, 0)
+    if status:
+        sys.exit(f"the job for {export.name} has failed")
+    peak = usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+    return {"cpu_seconds": usage.ru_utime + usage.ru_stime, "peak_bytes": peak}
+
+
 def train_with_hydra(arguments: list, export: Path, clips: int) -> dict[str, float]:
-    """Run a local job on so many `clips`, unless its export exists, and return what it cost, by metric."""
+    """Run a job on so many `clips` with one thread, unless it has been run, and return what it cost, by metric."""
     record = export.with_suffix(".json")
     if not record.exists():
-        command = [sys.executable, "-m", "hydra_node", "job", "create", "--local", *arguments, "--out", export]
-        with tempfile.TemporaryDirectory() as home:
-            settings = {"HYDRA_HOME": home, "HYDRA_THREADS": "1", "OMP_NUM_THREADS": "1"}
-            job = subprocess.Popen(command, stdout=sys.stderr, env=os.environ | settings)
-            _, status, usage = os.wait4(job.pid, 0)
-        if status:
-            sys.exit(f"the job for {export.name} has failed")
-        peak = usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-        record.write_text(json.dumps({"cpu_seconds": usage.ru_utime + usage.ru_stime, "peak_bytes": peak}))
+        record.write_text(json.dumps(run_job(arguments, export, HYDRA_THREADS="1", OMP_NUM_THREADS="1")))
     costs = json.loads(record.read_text())
     return costs | {"pass_cpu_seconds": costs["cpu_seconds"] / passes_taken(export, clips)}
 

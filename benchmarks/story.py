@@ -20,6 +20,7 @@ share this machine's cores, so the times are not those of real laptops. It needs
 import argparse
 import contextlib
 import csv
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -28,13 +29,13 @@ from pathlib import Path
 
 import transformers
 
-from benchmarks.recognizer import note, train_with_hydra
+from benchmarks.recognizer import run_job
 from benchmarks.support import result
 from benchmarks.support.weekend import new_weekend
 from harness import recognizers
 from harness.error_rates import character_error, word_error
 from hydra_node.models.huggingface import base_model
-from hydra_node.models.recipe import SPEECH_MODEL
+from hydra_node.models.recipe import SMALL_SPEECH_MODEL
 
 MODE = result.Mode.PAID
 Figure = tuple[str, str, float]
@@ -59,9 +60,9 @@ def train_as_a_group(data: Path, export: Path) -> Iterator[Figure]:
     with new_weekend(data / "train", export.parent) as weekend:
         started = time.monotonic()
         weekend.start_collection()
-        note("the people record")
+        print("the people record", file=sys.stderr)
         weekend.record()
-        note("the people listen")
+        print("the people listen", file=sys.stderr)
         yield "votes", "votes", weekend.listen()
         kept = weekend.close_collection()
         collected = time.monotonic()
@@ -73,7 +74,7 @@ def train_as_a_group(data: Path, export: Path) -> Iterator[Figure]:
         yield "spoiled_kept", "clips", len(kept & notes.spoiled.keys())
         yield "unspoiled_lost", "clips", len(notes.sentences - notes.spoiled.keys() - kept)
 
-        note("the members train")
+        print("the members train", file=sys.stderr)
         weekend.train()
         yield "training_seconds", "s", time.monotonic() - collected
         weekend.try_and_download(recognizers.list_recordings(data / "test").paths[0], export)
@@ -85,7 +86,7 @@ def measure(contender: Contender, data: Path, export: Path) -> Iterator[Figure]:
         yield from train_as_a_group(data, export)
     else:
         started = time.monotonic()
-        train_with_hydra(data / "train", export, epochs=None)
+        run_job(["--data", data / "train", "--model", SMALL_SPEECH_MODEL], export)
         yield "training_seconds", "s", time.monotonic() - started
     test = recognizers.list_recordings(data / "test")
     as_on_the_card, _ = recognizers.in_faster_whisper(export)
@@ -104,7 +105,7 @@ def main() -> None:
     options = parser.parse_args()
     MODE.announce()
     transformers.logging.set_verbosity_error()
-    base_model.locate(SPEECH_MODEL, print)  # the homes have no internet
+    base_model.locate(SMALL_SPEECH_MODEL, print)  # the homes have no internet
     rows = []
     with contextlib.ExitStack() as stack:
         scratch = Path(options.keep or stack.enter_context(tempfile.TemporaryDirectory())).absolute()

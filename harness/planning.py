@@ -8,7 +8,7 @@ from hydra_node.models.draft import Draft
 from hydra_node.models.gradient_check import GradientCheck
 from hydra_node.models.options import TrainingOptions
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
-from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE, JobPlan, plan
+from hydra_node.roles.sponsor.jobs.planning.plan import DEFAULT_AUDIT_RATE, JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system import filesystem
 

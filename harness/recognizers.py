@@ -117,8 +117,8 @@ def errors_in_use(export: Path, test: Recordings, scratch: Path) -> dict[str, fl
     """Return an export's character error on some recordings, in each way in which people use a recognizer.
 
     `recorded` is the error of the card's code. `delayed` has silence before each clip; for Whisper it uses transformers
-    alone, which does not trim that. `joined` is the error of `predict.py` on one recording of the first clips with short
-    pauses, and `separate` that of the same clips one by one. The others are the runtimes that the card shows.
+    alone, which does not trim that. `joined` is the error of `predict.py` on one recording of the first clips with
+    short pauses, and `separate` that of the same clips one by one. The others are the runtimes that the card shows.
     """
     sounds = [recognizer.read_sound(str(path)) for path in test.paths]
     random = np.random.default_rng(0)

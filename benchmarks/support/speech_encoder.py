@@ -3,6 +3,7 @@
 import copy
 import time
 from collections.abc import Callable
+from typing import Any
 
 import numpy as np
 import peft
@@ -12,6 +13,7 @@ import transformers
 from benchmarks.support import result
 from hydra_node.compute.exact import backends, tracing
 from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.exact.symbolic import to_array
 from hydra_node.models.speech.conformer import run_layers
 from hydra_node.system.allocator import retain_freed_memory
 
@@ -63,7 +65,7 @@ def exact_pass(encoder: torch.nn.Module, states: torch.Tensor) -> Callable[[], o
         inputs["weight"] = np.ones(1, np.float32)
     else:
         traced = tracing.trace_forward(encoder, lambda *each: {"states": encode(*each)}, batch)
-    inputs |= {f"batch/{name}": tracing.to_array(tensor) for name, tensor in batch.items()}
+    inputs |= {f"batch/{name}": to_array(tensor) for name, tensor in batch.items()}
     executor = backends.executor(frozen | traced.constants, threads=1)
     return lambda: executor.run(traced.graph, inputs)
 
@@ -87,7 +89,7 @@ def measure(name: str, repeats: int, seed: int) -> list[result.Row]:
     retain_freed_memory()
     rows = []
     with seeded(seed):
-        frozen = load(name)
+        frozen: Any = load(name)
         encoders = {"forward": frozen, "gradient": with_adapters(frozen)}
         clips = {each: torch.randn(1, each * FRAMES_PER_SECOND, frozen.config.hidden_size) for each in CLIP_SECONDS}
     for work, encoder in encoders.items():

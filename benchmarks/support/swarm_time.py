@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from benchmarks.support.virtual_committee import Simulation
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs import certification_timing, estimate, pricing
-from hydra_node.roles.sponsor.jobs.crowd import Crowd
-from hydra_node.roles.sponsor.jobs.price import DEVNET_REWARD
+from hydra_node.roles.sponsor.jobs.planning.crowd import Crowd
+from hydra_node.roles.sponsor.jobs.planning.price import DEVNET_REWARD
 from hydra_validator.audit.timing import AuditTiming
 
 UPLINK_SPEED = 20e6 / 8  # of a home, in bytes per second

@@ -36,7 +36,7 @@ from hydra_node.hosting import treasury
 from hydra_node.hosting.folder import HostFolder, HostOptions
 from hydra_node.hosting.members import MemberBook
 from hydra_node.models.huggingface import base_model
-from hydra_node.models.recipe import SPEECH_MODEL
+from hydra_node.models.recipe import SMALL_SPEECH_MODEL
 from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.system import filesystem
 from tests.rehearsal import books, speakers
@@ -78,7 +78,7 @@ CUT_OFF_SECONDS = 50
 @contextlib.contextmanager
 def rehearsal(folder: Path, chromium: str) -> Iterator[Rehearsal]:
     # The speech campaign needs this model, and the emulated machines cannot reach the hub.
-    base_model.locate(SPEECH_MODEL, print)
+    base_model.locate(SMALL_SPEECH_MODEL, print)
     with connected(folder, (*COMPUTERS, PHONE, SPEAKERS), ROUND_TRIP_SECONDS) as friends:
         yield HostedRehearsal(friends, chromium)
 

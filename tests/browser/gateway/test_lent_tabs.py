@@ -14,7 +14,7 @@ from hydra_node.chain.bindings.events import TrainerBanned, TrainerJoined
 from hydra_node.datasets import audio
 from hydra_node.events import Event, Notice, Plan, Topic
 from hydra_node.gateway.people.store import PeopleStore
-from hydra_node.models.recipe import SPEECH_MODEL
+from hydra_node.models.recipe import SMALL_SPEECH_MODEL
 from tests.support.browser import SCREENSHOTS
 from tests.support.commands import PASSWORD
 from tests.support.gateway import phone_browser
@@ -47,7 +47,7 @@ def hide(page: Page) -> None:
 
 
 def test_a_tab_trains_a_whisper_job_and_its_person_is_credited(tmp_path: Path) -> None:
-    require_model(SPEECH_MODEL)
+    require_model(SMALL_SPEECH_MODEL)
     with contextlib.ExitStack() as stack:
         browser = stack.enter_context(phone_browser())
         host = stack.enter_context(hosted(tmp_path / "host"))

@@ -25,7 +25,7 @@ from hydra_node.gateway.pay.ledger import BrowserLedger, GradientWork, WageTerms
 from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.protocol.terms import InvalidTermsError, Offer, check_campaign, default_bond
 from hydra_node.roles.participant.account import require_tokens
-from hydra_node.roles.sponsor.jobs.price import parse_reward, quote
+from hydra_node.roles.sponsor.jobs.planning.price import parse_reward, quote
 from hydra_node.roles.sponsor.jobs.request import PaymentOptions
 from hydra_validator.committee.policy import ValidatorPolicy
 from tests.support.chain.committee import skip_time

@@ -8,7 +8,7 @@ import pytest
 
 from harness import data, recognizers
 from hydra_node import Client, Config, JobRequest
-from hydra_node.models.recipe import SPEECH_MODEL
+from hydra_node.models.recipe import SMALL_SPEECH_MODEL
 from tests.support.data import require_data
 from tests.support.hub import require_model
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 def check_uses(train: Path, test: recognizers.Recordings, scratch: Path, max_error: float) -> None:
-    require_model(SPEECH_MODEL)
+    require_model(SMALL_SPEECH_MODEL)
     Client(Config(home=scratch / "home")).train_locally(JobRequest(data=train), scratch / "model")
     errors = recognizers.errors_in_use(scratch / "model", test, scratch)
     print(errors)
@@ -31,7 +31,7 @@ def test_single_words(tmp_path: Path) -> None:
     folder = tmp_path / "digits"
     with tarfile.open(require_data(data.SPOKEN_DIGITS)) as archive:
         archive.extractall(folder)
-    paths, texts = recognizers.list_recordings(folder)
+    paths, texts, _ = recognizers.list_recordings(folder)
     with (folder / "metadata.csv").open("w", encoding="utf-8", newline="") as file:
         rows = [(path.name, text) for path, text in zip(paths[::5], texts[::5], strict=True)]
         csv.writer(file).writerows([("file_name", "text"), *rows])

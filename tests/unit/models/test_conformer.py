@@ -7,6 +7,7 @@ import transformers
 
 from hydra_node.compute.exact import backends, tracing
 from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.exact.symbolic import to_array
 from hydra_node.models.speech import conformer
 
 WIDTH = 32
@@ -79,7 +80,7 @@ def test_the_graph_of_layers_in_16_bits_has_the_gradient_of_transformers(monkeyp
 
     traced = tracing.trace_gradient(encoder, loss, batch)
     trainable, frozen = tracing.state_arrays(encoder)
-    inputs = {f"batch/{name}": tracing.to_array(tensor) for name, tensor in batch.items()}
+    inputs = {f"batch/{name}": to_array(tensor) for name, tensor in batch.items()}
     inputs["weight"] = torch.ones(len(lengths)).numpy()
     outputs = backends.executor(frozen | traced.constants).run(traced.graph, trainable | inputs)
 

@@ -127,6 +127,6 @@ def _shifts(states: Tensor, count: int) -> list[Tensor]:
 
 def _in_8_bits(states: Tensor) -> Tensor:
     """Round the frozen layers' result by way of integers, at which `compute.engine.frozen_stage` cuts the graph."""
-    blocks = states.unflatten(2, (-1, min(_STATE_BLOCK, states.shape[2])))
+    blocks = torch.unflatten(states, 2, (-1, min(_STATE_BLOCK, states.shape[2])))
     scale = ((blocks.abs().amax(3, keepdim=True) * _SCALE_LEVELS).long() + 1) / (_SCALE_LEVELS * _STATE_LEVELS)
     return ((blocks / scale).round().long() * scale).flatten(2)

@@ -15,7 +15,7 @@ from hydra_node.events import Plan
 from hydra_node.models import phones
 from hydra_node.models.recipe import AUTO_MODEL, Variant
 from hydra_node.roles.participant.computers import Computer, ComputerState
-from hydra_node.roles.sponsor.jobs.crowd import Crowd
+from hydra_node.roles.sponsor.jobs.planning.crowd import Crowd
 
 QUICK_SECONDS = 3600
 NIGHT_SECONDS = 8 * 3600

@@ -38,7 +38,7 @@ def table(rule, rows: int, seed: int) -> pd.DataFrame:
 
 
 def use_as_default(monkeypatch: pytest.MonkeyPatch, model: Path) -> None:
-    monkeypatch.setattr("hydra_node.roles.sponsor.jobs.drafting.TEXT_MODEL", str(model))
+    monkeypatch.setattr("hydra_node.roles.sponsor.jobs.planning.drafting.TEXT_MODEL", str(model))
 
 
 def reviews(rows: int, seed: int, words=("apik", "elek", "biasa")) -> pd.DataFrame:

@@ -11,7 +11,7 @@ from hydra_node.evaluation.results import Validation
 from hydra_node.models.saving import VALIDATION_FILE
 from hydra_node.roles.sponsor.jobs.candidates import open_candidates
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
-from hydra_node.roles.sponsor.jobs.plan import plan
+from hydra_node.roles.sponsor.jobs.planning.plan import plan
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 from hydra_node.roles.sponsor.jobs.validation import fetch_validation, publish_validation
 from tests.integration.roles.sponsor.test_baselines import reviews, table
@@ -45,7 +45,7 @@ KINDS = {
 def test_the_published_files_give_the_same_comparison_as_the_sponsors_rows(ipfs, tmp_path, monkeypatch, kind) -> None:
     architecture, write = KINDS[kind]
     for name in ("TEXT_MODEL", "PHOTO_MODEL", "CHAT_MODEL") if architecture else ():
-        monkeypatch.setattr(f"hydra_node.roles.sponsor.jobs.plan.{name}", str(tmp_path / architecture))
+        monkeypatch.setattr(f"hydra_node.roles.sponsor.jobs.planning.plan.{name}", str(tmp_path / architecture))
     if architecture:
         save_model(architecture, tmp_path / architecture)
     data = write(tmp_path)

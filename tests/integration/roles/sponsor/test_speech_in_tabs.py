@@ -9,9 +9,9 @@ from hydra_node.compute.engine import profiler
 from hydra_node.events import Event
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs import plan_report
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
-from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
+from hydra_node.roles.sponsor.jobs.planning import plan_report
+from hydra_node.roles.sponsor.jobs.planning.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from tests.support.recordings import recording, tone
 from tests.support.training.pretrained import save_model

@@ -17,7 +17,7 @@ from hydra_node.models import custom
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
-from hydra_node.roles.sponsor.jobs.plan import plan
+from hydra_node.roles.sponsor.jobs.planning.plan import plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.training.pretrained import save_model

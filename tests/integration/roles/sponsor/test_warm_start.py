@@ -16,7 +16,7 @@ from hydra_node.models.huggingface import base_model, linear_probe, warm_start
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.saving import read_recipe
 from hydra_node.models.saving import save_model as export
-from hydra_node.roles.sponsor.jobs import plan_report
+from hydra_node.roles.sponsor.jobs.planning import plan_report
 from tests.support.training.pretrained import save_model
 
 pytestmark = pytest.mark.slow

@@ -1,5 +1,7 @@
 """The traced CTC loss and its gradient are torch's."""
 
+from functools import partial
+
 import numpy as np
 import pytest
 import torch
@@ -40,7 +42,7 @@ def test_repeated_empty_short_and_impossible_transcripts(blank):
     targets = torch.tensor([[1, 1, 2, 3], [2, 0, 0, 0], [0, 0, 0, 0], [3, 3, 3, 0], [1, 2, 3, 1], [1, 1, 1, 0]])
     batch = {"targets": targets, "frames": torch.tensor([9, 1, 4, 5, 4, 4]), "labels": torch.tensor([4, 1, 0, 3, 4, 3])}
     model = Scores(9, 6, 5)
-    found, defined = (compare(model, batch, lambda *each: loss(*each, blank), device) for device in (CPU, REFERENCE))
+    found, defined = (compare(model, batch, partial(loss, blank=blank), device) for device in (CPU, REFERENCE))
     assert all(found[name].tobytes() == defined[name].tobytes() for name in found)
     assert not found["gradient/logits"][:, 5].any(), "three equal labels need five frames"
 

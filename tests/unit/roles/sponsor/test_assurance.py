@@ -5,7 +5,7 @@ import pytest
 from hydra_node.allreduce.tensor.vectors import MIN_COMPARED
 from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.roles.sponsor.jobs.assurance import CARD_WORDING, PLAN_WORDING, Assurance
-from hydra_node.roles.sponsor.jobs.plan_report import describe_trust
+from hydra_node.roles.sponsor.jobs.planning.plan_report import describe_trust
 from hydra_node.roles.sponsor.jobs.trained_model import was_fully_replayed
 from tests.support.training.digits import digits_spec
 

@@ -11,7 +11,7 @@ from hydra_node.models.hyperparameters import FROM_SCRATCH, apply_overrides, fin
 from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from hydra_node.models.recipe import Task
 from hydra_node.protocol.jobs.estimate import estimate, relay_seconds
-from hydra_node.roles.sponsor.jobs.crowd import MIN_WORTH, Crowd, LinkKind, worth
+from hydra_node.roles.sponsor.jobs.planning.crowd import MIN_WORTH, Crowd, LinkKind, worth
 from tests.support.training.digits import digits_spec
 
 SPEC = digits_spec("data", seed=1, steps=10_007, global_batch=32, parameters=15_000, seats=2)

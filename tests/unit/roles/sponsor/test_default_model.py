@@ -4,7 +4,7 @@ import pytest
 
 from hydra_node.datasets.columns import Column
 from hydra_node.models.recipe import CHAT_MODEL, PHOTO_MODEL, SPEECH_MODEL, TEXT_MODEL
-from hydra_node.roles.sponsor.jobs.drafting import default_model
+from hydra_node.roles.sponsor.jobs.planning.drafting import default_model
 
 LABEL = Column("label", "category", "label", ("no", "yes"))
 ANSWER = Column("answer", "text", "completion")

@@ -14,8 +14,8 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.table_conversion import table_to_items
 from hydra_node.roles.participant.withdrawals import apply_withdrawals, network_name
-from hydra_node.roles.sponsor.jobs.drafting import gather
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs, confirm_data
+from hydra_node.roles.sponsor.jobs.planning.drafting import gather
 from tests.support.events import FakeHistory, make_event
 from tests.support.ipfs.datasets import Memory, entry_of
 

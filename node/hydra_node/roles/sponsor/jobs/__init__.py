@@ -1,8 +1,8 @@
 """A sponsor's side of training a model, as a paid job or on this machine. Start at `create.create_job`.
 
 1. A `request` names the data and the model. `inputs` resolves those names.
-2. `plan` traces the model and times it, and `crowd` fits the batch to many trainers. `price` derives the terms on
-   chain, and `plan_report` shows all this to the sponsor.
+2. `planning` prepares the samples, traces and times the model, and shows the sponsor the plan and its price.
+   `validation` chooses the held-out rows, and fits the baseline.
 3. `create` escrows the reward, and `follow` reports the job's progress until its end. `local` instead trains the same
    plan without a chain. Both score their `checkpoints` on held-out rows along the way.
 4. `trained_model` finds the best checkpoint, and `candidates` compares it with the baseline. `export` saves the winner

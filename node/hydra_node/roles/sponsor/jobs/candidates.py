@@ -77,7 +77,7 @@ class ExportCandidates:
         if self._speech and self._speech.uses_ngrams:
             from hydra_node.evaluation.decoding import write_ngrams
 
-            decoding = self.assessment and self.assessment.decoding
+            decoding = self.assessment.decoding if self.assessment else None
             written = self._validation.written if not decoding or decoding.uses_written else ()
             if sentences := [*self._transcripts, *written]:
                 write_ngrams(folder, sentences, decoding)

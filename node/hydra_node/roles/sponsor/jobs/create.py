@@ -20,7 +20,7 @@ from hydra_node.roles.participant.datasets import reachable_chain
 from hydra_node.roles.participant.listing import title_file
 from hydra_node.roles.sponsor.availability import TrainerDemand, warn_if_unserved
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
-from hydra_node.roles.sponsor.jobs import plan_report, records
+from hydra_node.roles.sponsor.jobs import records
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
 from hydra_node.roles.sponsor.jobs.follow import ModelExporter, follow, open_job, resume
 from hydra_node.roles.sponsor.jobs.inputs import (
@@ -33,8 +33,9 @@ from hydra_node.roles.sponsor.jobs.inputs import (
     temporary_store,
     warn_of_later_withdrawals,
 )
-from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
-from hydra_node.roles.sponsor.jobs.price import Quote, parse_reward, quote, warn_of_terms
+from hydra_node.roles.sponsor.jobs.planning import plan_report
+from hydra_node.roles.sponsor.jobs.planning.plan import JobPlan, plan
+from hydra_node.roles.sponsor.jobs.planning.price import Quote, parse_reward, quote, warn_of_terms
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.roles.sponsor.jobs.saved_request import save_request
 from hydra_node.session.node import WalletNode

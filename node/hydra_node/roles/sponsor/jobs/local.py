@@ -28,7 +28,7 @@ from hydra_node.evaluation.validation_text import NO_IMPROVEMENT, validation_eve
 from hydra_node.events import Busy, Listener, ModelExported, Note, Notice, Plan, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.jobs import export, plan_report
+from hydra_node.roles.sponsor.jobs import export
 from hydra_node.roles.sponsor.jobs.candidates import open_candidates
 from hydra_node.roles.sponsor.jobs.checkpoints.choice import choose_step, store_kept
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
@@ -39,7 +39,8 @@ from hydra_node.roles.sponsor.jobs.inputs import (
     resolve_inputs,
     temporary_store,
 )
-from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
+from hydra_node.roles.sponsor.jobs.planning import plan_report
+from hydra_node.roles.sponsor.jobs.planning.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest, PaymentOptions
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 from hydra_node.runner.checkpoints import KeptCheckpoints

@@ -19,7 +19,7 @@ from hydra_node.evaluation import outcome_text
 from hydra_node.evaluation.predictions import predict
 from hydra_node.models.exported.prediction_code import describe_usage
 from hydra_node.models.huggingface.tasks.whisper import allow_all_tokens, configure_decoding
-from hydra_node.roles.sponsor.jobs import drafting
+from hydra_node.roles.sponsor.jobs.planning import drafting
 from tests.support.recordings import recording, tone
 from tests.support.training.pretrained import save_model
 

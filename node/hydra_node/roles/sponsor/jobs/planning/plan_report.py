@@ -26,8 +26,8 @@ from hydra_node.protocol.jobs.deterrence import describe_guarantee
 from hydra_node.protocol.jobs.estimate import ResourceEstimate, estimate, fully_seated
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance
-from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE, JobPlan
-from hydra_node.roles.sponsor.jobs.price import Quote
+from hydra_node.roles.sponsor.jobs.planning.plan import DEFAULT_AUDIT_RATE, JobPlan
+from hydra_node.roles.sponsor.jobs.planning.price import Quote
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system.terminal import format_number, pluralize
 

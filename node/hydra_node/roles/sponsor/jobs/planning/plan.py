@@ -30,11 +30,15 @@ from hydra_node.models.recipe import (
     Variant,
 )
 from hydra_node.models.speech import recognizers
-from hydra_node.roles.sponsor.jobs.crowd import CROWD_SEATS, Crowd, LinkKind, worth
-from hydra_node.roles.sponsor.jobs.drafting import draft_request
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
+from hydra_node.roles.sponsor.jobs.planning.crowd import CROWD_SEATS, Crowd, LinkKind, worth
+from hydra_node.roles.sponsor.jobs.planning.drafting import draft_request
 from hydra_node.roles.sponsor.jobs.request import JobRequest
-from hydra_node.roles.sponsor.jobs.validation import preparing_validation, publish_validation, with_written_texts
+from hydra_node.roles.sponsor.jobs.validation import (
+    preparing_validation,
+    publish_validation,
+    with_written_texts,
+)
 from hydra_node.system import filesystem
 from hydra_node.system.allocator import infrequent_garbage_collection, release_freed_memory
 

@@ -24,7 +24,7 @@ from hydra_node.protocol.terms import (
     validator_stake,
 )
 from hydra_node.roles.participant.account import Amount, positive_amount
-from hydra_node.roles.sponsor.jobs.plan import JobPlan
+from hydra_node.roles.sponsor.jobs.planning.plan import JobPlan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 
 DEVNET_REWARD = "2000"
