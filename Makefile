@@ -187,7 +187,7 @@ install: ## Hydra, the test tools, Ganache and brownie (TORCH=auto picks a build
 install_into = $(UV_INSTALL) --python $(1) $(2) || \
 	{ echo "uv has failed; trying pip"; $(PIP) --python $(1) install $(PIP_ARGS) $(2); }
 
-# Installs torch into the environment $(1), without its dependencies (decision 0121). On Linux, the default build
+# Installs torch into the environment $(1), without its dependencies. On Linux, the default build
 # downloads 3 GB for CUDA. So a build that pip finds on this machine comes first, and then the one that uv finds.
 define install_torch
 	@{ test $(TORCH) = cpu && $(PIP) download $(PIP_ARGS) -c $(LOCK) --no-deps --no-index --dest $(1)/wheels torch 2>/dev/null && \

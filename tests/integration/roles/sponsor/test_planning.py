@@ -226,7 +226,7 @@ with IpfsClient(sys.argv[1]) as ipfs:
 def test_program_and_first_gradient_do_not_depend_on_the_sponsors_processor(ipfs, tmp_path):
     untrained = save_model("llama", tmp_path / "llama")
     (untrained / "model.safetensors").unlink()
-    # A classifier's output layer is fitted in float arithmetic, and so is exempt (decision 0167).
+    # A classifier's output layer is fitted in float arithmetic, and so is exempt.
     cases = [(save_model("gpt2", tmp_path / "gpt2"), ANSWERS, 2), (untrained, ANSWERS, 0), ("cnn", PHOTOS, 0)]
     jobs = [(str(model), str(sharded.write(ipfs, *data, license_name="none")), lora) for model, data, lora in cases]
     command = [sys.executable, "-c", FIRST_GRADIENTS, ipfs._given, json.dumps(jobs)]
