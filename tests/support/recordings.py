@@ -32,3 +32,10 @@ def speak(number):
     random = np.random.default_rng(number)
     syllables = [np.resize(random.normal(0, 2500, random.integers(70, 170)), 3200) * np.hanning(3200) for _ in range(8)]
     return (np.concatenate([np.zeros(3200), *syllables, np.zeros(3200)]) + random.normal(0, 9, 32_000)).astype(np.int16)
+
+
+def sing(text, letters):
+    """Return a short tone for each character of a text, whose pitch is given by its place among the `letters`."""
+    notes = [tone(300 * 1.3 ** letters.index(each), 0.16) * np.hanning(2560) for each in text]
+    sound = np.concatenate([np.zeros(4000), *notes, np.zeros(4000)])
+    return (sound + np.random.default_rng(len(text)).normal(0, 9, len(sound))).astype(np.int16)

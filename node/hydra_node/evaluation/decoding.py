@@ -16,6 +16,7 @@ from hydra_node.evaluation.metrics import Prediction
 from hydra_node.evaluation.results import Decoding
 from hydra_node.evaluation.transcripts import score_transcripts
 from hydra_node.events import report_stage
+from hydra_node.ipfs.atomic_files import atomic_write
 from hydra_node.models.exported.ctc_decoding import DECODING_FILE, NGRAMS_FILE, Ngrams, Recognizer
 from hydra_node.models.speech.exporting import DecodingSettings
 from hydra_node.models.speech.ngrams import MAX_CHARACTERS, arpa_lines
@@ -85,10 +86,13 @@ def choose_decoding(
     return Decoding(weight=weight, bonus=bonus, uses_written=uses_written, **errors), predictions
 
 
-def write_ngrams(folder: Path, sentences: Iterable[str], decoding: Decoding | None) -> None:
-    """Count the n-grams of some `sentences` into an export's folder, with the weights of `decoding` or usual ones."""
+def write_ngrams(folder: Path, sentences: Sequence[str], decoding: Decoding | None) -> None:
+    """Count the n-grams of some `sentences` into an export's folder, atomically. Any `decoding` sets their weights."""
     settings = msgspec.json.decode((folder / DECODING_FILE).read_bytes(), type=DecodingSettings)
-    with (folder / NGRAMS_FILE).open("w", encoding="utf-8", newline="\n") as file:
-        file.writelines(arpa_lines(sentences, settings.letters))
+    if any(sentences):
+        with atomic_write(folder / NGRAMS_FILE) as file:
+            file.writelines(map(str.encode, arpa_lines(sentences, settings.letters)))
+    else:
+        (folder / NGRAMS_FILE).unlink(missing_ok=True)
     if decoding:
         msgspec.structs.replace(settings, weight=decoding.weight, bonus=decoding.bonus).save(folder)

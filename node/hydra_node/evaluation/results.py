@@ -166,6 +166,7 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
         caveats: What limits the meaning of these scores, as clauses for the sponsor.
         examples: A few texts that both models have written. They quote the data, so no export contains them.
         decoding: For a speech model with an n-gram model, how that is used.
+        written_digest: Identifies the written texts with which `decoding` was chosen.
         free_model: The published model that was scored as the untrained one, if it is not the job's own base model.
     """
 
@@ -182,6 +183,7 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
     caveats: list[str] = []
     examples: list[Example] = []
     decoding: Decoding | None = None
+    written_digest: str = ""
     free_model: str = ""
 
 

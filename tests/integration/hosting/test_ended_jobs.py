@@ -1,5 +1,6 @@
 """When a job has ended, its owner's host keeps the model, and erases the samples that hold a withdrawn item."""
 
+import json
 import shutil
 
 import pytest
@@ -7,10 +8,12 @@ import pytest
 from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions
 from hydra_node.hosting.upkeep import block_stores
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.models.speech.ngrams import arpa_lines
 from hydra_node.protocol.jobs.job_files import load_spec
 from hydra_node.roles.participant.datasets import run_with_peers
 from hydra_node.roles.participant.stored_datasets import is_complete
-from hydra_node.roles.sponsor.jobs.kept_models import list_kept_models
+from hydra_node.roles.sponsor.jobs.kept_models import list_kept_models, model_folder
+from hydra_node.roles.sponsor.jobs.kept_texts import load_texts
 from tests.integration.hosting.test_collections import group, sentences, wait_for  # noqa: F401  fixtures
 from tests.support.training.pretrained import save_model
 
@@ -60,3 +63,30 @@ def test_the_model_outlives_the_chain_and_the_samples_do_not_outlive_a_withdrawa
     assert files[0] == files[1]
     [outcome] = later.evaluate(job.number, test=tmp_path / "rest")
     assert outcome.job == job.number and outcome.overall.rows
+
+
+def test_a_kept_model_counts_its_ngrams_anew_after_a_withdrawal(group, tmp_path, monkeypatch):  # noqa: F811
+    monkeypatch.setenv("HYDRA_BUSY_LIMIT", "1")
+    host, owner = group.host, group.host.owner
+    *_, regretted = group.give("Ada", "Bola", "Chidi", until="revealed")
+    host.network.confirm_people()
+    group.review(3)
+    model = str(save_model("wav2vec2-bert", tmp_path / "encoder"))
+    training = TrainingOptions(steps=2, min_trainers=1, validation_split=0)
+    job = owner.create_job(JobRequest(model=model, data="campaign:1", training=training))
+    owner.volunteer.start(stake=5000)
+    job.wait(300)
+    wait_for(lambda: list_kept_models(host.home))
+    folder = model_folder(host.home, job.number)
+    before, ngrams = load_texts(folder).transcripts, (folder / "ngrams.arpa").read_bytes()
+
+    group.ask("Chidi", "/data/withdrawals", {}, campaign=1, commitment=regretted)
+
+    wait_for(lambda: len(load_texts(folder).transcripts) < len(before))
+    rest = load_texts(folder).transcripts
+    letters = json.loads((folder / "decoding.json").read_bytes())["letters"]
+    expected = "".join(arpa_lines(rest, letters)).encode()
+    assert (len(before), len(rest)) == (6, 4) and set(rest) < set(before)
+    assert (folder / "ngrams.arpa").read_bytes() == expected != ngrams
+    job.export(tmp_path / "out")
+    assert (tmp_path / "out/ngrams.arpa").read_bytes() == expected and not (tmp_path / "out/texts.json").exists()

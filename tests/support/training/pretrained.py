@@ -17,6 +17,10 @@ def save_model(kind: str, folder: Path, **config: object) -> Path:
     torch.manual_seed(0)
     if kind == "whisper":
         return _save_whisper(folder)
+    if kind == "wav2vec2-bert":
+        sizes = {"hidden_size": 64, "num_hidden_layers": 4, "intermediate_size": 128, "conv_depthwise_kernel_size": 3}
+        transformers.Wav2Vec2BertModel(transformers.Wav2Vec2BertConfig(**_ENCODER | sizes)).save_pretrained(folder)
+        return folder
     text = {"vocab_size": 257, "max_position_embeddings": 96, "bos_token_id": 256, "eos_token_id": 256}
     settings = {
         "bert": _ENCODER | text | {"initializer_range": 0.3},

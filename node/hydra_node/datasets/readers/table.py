@@ -351,7 +351,8 @@ class Table:
                 raise InvalidDataError(
                     f"{self.name} has no column {name or column.name!r}",
                     expected=f"the training data's columns {abbreviate([each.name for each in wanted], 20)}",
-                    remedy="add or rename it",
+                    remedy="add or rename it"
+                    + ("; to add written texts or words, save them as a .txt file" if column.kind == "audio" else ""),
                 )
             if name != column.name:
                 self.report(f"using column {name!r} as {column.name!r}")

@@ -40,7 +40,8 @@ from hydra_node.p2p.tasks import in_background
 from hydra_node.roles.participant.stored_datasets import erase_datasets, stored_lineage
 from hydra_node.roles.participant.withdrawals import first_withdrawal, withdrawn_from
 from hydra_node.roles.sponsor.jobs import records
-from hydra_node.roles.sponsor.jobs.kept_models import load_kept_model
+from hydra_node.roles.sponsor.jobs.kept_models import list_kept_models, load_kept_model, model_folder
+from hydra_node.roles.sponsor.jobs.kept_texts import forget_withdrawn
 from hydra_node.roles.sponsor.jobs.stopped import StopState, list_stopped_jobs, load_stopped_job
 from hydra_node.system import supervisor
 from hydra_node.system.processes import python_command
@@ -194,10 +195,12 @@ class EndedJobs:
         return None
 
     def erase(self) -> None:
-        """Erase the samples and the stored datasets with withdrawn items, unless a job still needs them. Blocking."""
+        """Erase withdrawn items from kept n-grams, and from the samples and datasets that no job needs. Blocking."""
         if not self._has_withdrawals():
             return
         find_withdrawn = partial(withdrawn_from, self.folder.collections)
+        for each in list_kept_models(self._home):
+            forget_withdrawn(model_folder(self._home, each.number), find_withdrawn)
         waiting = self._awaiting_follow_up()
         stores = block_stores(self.folder)
         needed: set[str] = set()

@@ -6,7 +6,8 @@ OTHER_TITLE = "training data"
 _HAS_RIGHT = "I have the right to share this data, and everyone who appears in it has consented."
 _USES = "It may be used to train models, and be shared as its license allows."
 _NO_RECALL = "I can withdraw it, but older backups, downloads and trained models cannot be recalled."
-CONSENT = f"{_HAS_RIGHT} {_USES} {_NO_RECALL}"
+_REVEALS = "A model can reveal the texts from which it has learned."
+CONSENT = f"{_HAS_RIGHT} {_USES} {_REVEALS} {_NO_RECALL}"
 
-TRANSLATABLE = (READING_TITLE, OTHER_TITLE, _HAS_RIGHT, _USES, _NO_RECALL)
-"""The consent is translated sentence by sentence, since stored campaigns have only its first one or two."""
+TRANSLATABLE = (READING_TITLE, OTHER_TITLE, _HAS_RIGHT, _USES, _REVEALS, _NO_RECALL)
+"""The consent is translated sentence by sentence, since stored campaigns have only some of its sentences."""

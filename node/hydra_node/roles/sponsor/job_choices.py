@@ -1,7 +1,7 @@
 """Turn a job's plan into two choices for the computers that are ready: a quick job, and one for a night.
 
 A plan states what its default model and passes would take. A choice is the same request with other values for
-`model`, `quick` and `epochs`. The time of a step follows the model of cost in `jobs.crowd`.
+`model`, `quick` and `epochs`. The time of a step follows the model of cost in `jobs.planning.crowd`.
 """
 
 import math
@@ -72,14 +72,14 @@ def quick_and_overnight(plan: Plan, computers: Sequence[Computer]) -> tuple[JobC
         usual = passes * variant.relative_passes
         options = [most_passes * usual, *range(math.ceil(most_passes * usual) - 1, 0, -1)]
         chosen = next((each for each in options if seconds(each) <= limit), options[-1])
-        epochs = None if chosen == usual and variant.model == planned.model else round(chosen, 2)
         model = AUTO_MODEL if variant.model == planned.model else variant.model
+        epochs = None if chosen == usual and model == AUTO_MODEL else round(chosen, 2)
         return JobChoice(model, variant.is_quick, epochs, chosen, round(seconds(chosen)), len(helpers))
 
-    quick = next((each for each in variants if each.is_quick), planned)
+    quick, best = next((each for each in variants if each.is_quick), planned), planned
     if ready and all(each.is_tab for each in ready) and not planned.fits_tabs:
-        quick = planned = next((each for each in variants if each.fits_tabs), planned)
-    overnight = fit(planned, NIGHT_SECONDS, MAX_EXTRA_PASSES)
+        quick = best = next((each for each in variants if each.fits_tabs), planned)
+    overnight = fit(best, NIGHT_SECONDS, MAX_EXTRA_PASSES)
     if overnight.passes < min(passes, MIN_OVERNIGHT_PASSES):
         overnight = fit(quick, NIGHT_SECONDS, MAX_EXTRA_PASSES)
     # A quick speech job spends its time on the first pass, and would be poor without the others.

@@ -21,6 +21,7 @@ from hydra_node.roles.participant.own_host import own_collections
 from hydra_node.roles.sponsor.jobs import export
 from hydra_node.roles.sponsor.jobs.candidates import ExportCandidates, open_candidates
 from hydra_node.roles.sponsor.jobs.kept_models import RECORD_FILE, KeptModel, load_kept_model, model_folder
+from hydra_node.roles.sponsor.jobs.kept_texts import TEXTS_FILE
 from hydra_node.roles.sponsor.jobs.records import save_record
 from hydra_node.roles.sponsor.jobs.trained_model import find_model
 from hydra_node.session.node import WalletNode
@@ -77,6 +78,8 @@ def save_kept(home: Path, candidates: ExportCandidates, ended_at: int) -> None:
         filesystem.remove(draft)
         export.write_folder(candidates, draft, export.load_outcome(home, candidates))
         save_record(draft / RECORD_FILE, kept)
+        if texts := candidates.texts_by_origin():
+            save_record(draft / TEXTS_FILE, texts)
         export.flush(draft)
         filesystem.private_directory(target.parent)
         filesystem.remove(target)  # whose record is damaged
@@ -103,7 +106,7 @@ def export_kept(session: Session, kept: KeptModel, path: Path, step: int | None)
         if export.is_weights_file(path):
             shutil.copyfile(source / WEIGHTS_FILE, temporary)
         else:
-            shutil.copytree(source, temporary, ignore=shutil.ignore_patterns(RECORD_FILE))
+            shutil.copytree(source, temporary, ignore=shutil.ignore_patterns(RECORD_FILE, TEXTS_FILE))
 
     assessment = kept.assessment and speakers.rename_in_assessment(kept.assessment, Pseudonyms(home).reveal)
     headline = f"{path}: the {'baseline' if kept.is_baseline else 'model'} of job {kept.number}, as the host keeps it"

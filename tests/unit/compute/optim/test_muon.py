@@ -7,7 +7,7 @@ from blake3 import blake3
 
 from hydra_node.compute.optim import muon
 from hydra_node.compute.optim.optimizers import Optimizer, unflatten
-from hydra_node.compute.spec import AdamWSpec, MuonSpec
+from hydra_node.compute.spec import AdamWSpec, BlockMuonSpec, MuonSpec
 
 SHAPES = {"q.lora_A.weight": (8, 96), "head.weight": (8, 96), "q.lora_B.weight": (128, 8), "head.bias": (8,)}
 ADAPTERS = [name for name in SHAPES if "lora" in name]
@@ -81,3 +81,20 @@ def test_a_stranger_cannot_make_validators_orthogonalize_large_or_tiny_matrices(
 def test_a_program_cannot_multiply_the_time_or_the_memory_of_a_step() -> None:
     assert not muon.select_matrices({"q.lora_A.weight": (64, 1 << 20)})
     assert len(muon.select_matrices({f"{layer}.lora_A.weight": (1, 64) for layer in range(65_536)})) == 2048
+
+
+def test_block_muon_orthogonalizes_each_block_of_a_wide_layer_but_not_the_output():
+    shapes = {"layer.weight": (96, 256), "lm_head.weight": (8, 96)}
+    size = 96 * 256 + 8 * 96
+    gradient = np.random.default_rng(0).normal(size=size).astype(np.float32)
+    unflatten(gradient, shapes)["layer.weight"][:] += 2  # one direction, which AdamW's update would follow
+    updates = []
+    for kind in (BlockMuonSpec, AdamWSpec):
+        parameters = np.zeros(size, np.float32)
+        Optimizer(kind(**SETTINGS), size, steps=5, shapes=shapes).update(0, parameters, gradient)
+        updates.append(unflatten(parameters, shapes))
+    ours, adamw = updates
+    assert np.array_equal(ours["lm_head.weight"], adamw["lm_head.weight"])
+    for block in np.split(ours["layer.weight"], [64]):
+        assert np.linalg.cond(block) < 2 and block.sum() < 0
+    assert np.linalg.cond(adamw["layer.weight"]) > 20

@@ -3,7 +3,8 @@
 import pytest
 
 from hydra_node.datasets.columns import Column
-from hydra_node.models.recipe import CHAT_MODEL, PHOTO_MODEL, SPEECH_MODEL, TEXT_MODEL
+from hydra_node.models.options import TrainingOptions
+from hydra_node.models.recipe import CHAT_MODEL, PHOTO_MODEL, SMALL_SPEECH_MODEL, SPEECH_MODEL, TEXT_MODEL
 from hydra_node.roles.sponsor.jobs.planning.drafting import default_model
 
 LABEL = Column("label", "category", "label", ("no", "yes"))
@@ -23,3 +24,8 @@ ANSWER = Column("answer", "text", "completion")
 )
 def test_the_model_fits_the_columns(columns: list[Column], model: str) -> None:
     assert default_model(columns) == model
+
+
+@pytest.mark.parametrize("options", [{"browsers": True}, {"memory": 2}, {"lora": 0}])
+def test_speech_gets_the_small_model_where_the_large_one_cannot_run(options):
+    assert default_model([Column("clip", "audio"), ANSWER], TrainingOptions(**options)) == SMALL_SPEECH_MODEL

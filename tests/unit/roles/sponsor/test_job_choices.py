@@ -1,8 +1,11 @@
 """The quick and the overnight choice follow the computers that are ready."""
 
+import msgspec
+
 from harness.specs import UNKNOWN_DIGEST
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.events import Plan
+from hydra_node.models.recipe import Variant
 from hydra_node.roles.participant.computers import Computer, ComputerState
 from hydra_node.roles.sponsor.job_choices import NIGHT_SECONDS, QUICK_SECONDS, quick_and_overnight
 
@@ -25,29 +28,33 @@ def speech_plan(clips: int) -> Plan:
         seats=16,
         codec="int8",
         audit_rate=0.05,
-        browsers=True,
     )
     figures = {"train_samples": clips, "validation_samples": 1, "micro_batch": 1, "samples_per_s": 2.0}
-    larger = {"base": 2.5, "small": 9.0}
-    return Plan("", spec=spec.to_dict(), first_gradient="", gradient_check={}, larger_models=larger, **figures)
+    variants = [
+        Variant(model="small", relative_cost=0.1, gigabytes=2, fits_tabs=True),
+        Variant(is_quick=True, relative_cost=0.6, frozen_share=0.97, relative_passes=2, gigabytes=4),
+        Variant(is_planned=True, frozen_share=0.3, gigabytes=4),
+    ]
+    figures["variants"] = msgspec.to_builtins(variants)
+    return Plan("", spec=spec.to_dict(), first_gradient="", gradient_check={}, **figures)
 
 
-def test_a_night_buys_the_largest_model_that_the_ready_computers_can_finish() -> None:
-    plan = speech_plan(14_400)
-    quick, overnight = quick_and_overnight(plan, [LAPTOP, PAUSED])
-    assert (quick.model, quick.computers, overnight.model) == ("auto", 1, "base")
-    assert 1 <= quick.passes < 5 and quick.epochs == quick.passes
-    assert quick.seconds <= QUICK_SECONDS < overnight.seconds <= NIGHT_SECONDS
-    assert quick_and_overnight(plan, [LAPTOP] * 4)[1].model == "small"
+def test_a_night_buys_as_many_passes_of_the_default_job_as_the_ready_computers_can_finish() -> None:
+    plan = speech_plan(40_000)
+    quick, overnight = quick_and_overnight(plan, [LAPTOP, PAUSED, TAB])
+    assert (quick.model, quick.quick, quick.epochs, quick.passes, quick.computers) == ("auto", True, None, 10, 1)
+    assert (overnight.model, overnight.quick) == ("auto", False) and overnight.epochs == overnight.passes < 10
+    assert quick.seconds < overnight.seconds <= NIGHT_SECONDS
+    assert quick_and_overnight(plan, [LAPTOP] * 4)[1].passes > overnight.passes
 
 
 def test_tabs_get_no_model_that_may_not_fit_into_them() -> None:
     quick, overnight = quick_and_overnight(speech_plan(320), [TAB, TAB])
-    assert (quick.epochs, quick.computers) == (None, 2), "a short job keeps the planned passes"
-    assert (overnight.model, overnight.passes) == ("auto", 10)
+    assert (quick.model, quick.quick, quick.passes, quick.computers) == ("small", False, 5, 2)
+    assert quick.seconds <= QUICK_SECONDS and (overnight.model, overnight.passes) == ("small", 10)
 
 
 def test_a_job_makes_a_whole_pass_however_long_that_takes() -> None:
     for choice in quick_and_overnight(speech_plan(160_000), []):
-        assert (choice.model, choice.passes, choice.computers) == ("auto", 1, 0)
-        assert choice.seconds > 80_000
+        assert (choice.model, choice.quick, choice.passes, choice.computers) == ("auto", True, 1, 0)
+        assert choice.seconds > 0.6 * 80_000

@@ -9,6 +9,7 @@
    with a `model_card`, whose `assurance` says how far the trainers must be trusted.
 5. `evaluate` scores models on any test set. `records` keeps such results on disk.
 6. `kept_models` finds, without the chain, the models that `sponsor.model_keeping` has saved in the folder of a host.
+   `kept_texts` counts their n-grams anew after a withdrawal.
 7. `stopped` lists the jobs that a host has ended for a withdrawal. `sponsor.follow_up` goes on from a `saved_request`.
 
 The scores themselves come from the package `hydra_node.evaluation`.

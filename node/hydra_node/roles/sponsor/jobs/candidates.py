@@ -15,6 +15,8 @@ from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.datasets import sharded
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
+from hydra_node.datasets.columns import with_role
+from hydra_node.datasets.lineage import Lineage
 from hydra_node.datasets.splitting import split_dataset
 from hydra_node.errors import HydraError
 from hydra_node.evaluation.metrics import Metric, Prediction
@@ -27,7 +29,10 @@ from hydra_node.models.exported.baseline_model import BASELINE_FILE, BaselineMet
 from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, Recipe, TransformersRecipe, decode_recipe
 from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.models.speech import recognizers
+from hydra_node.models.speech.alphabet import Spelling
 from hydra_node.roles.sponsor.jobs import records
+from hydra_node.roles.sponsor.jobs.kept_models import load_kept_model, model_folder
+from hydra_node.roles.sponsor.jobs.kept_texts import KeptTexts, load_texts
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, read_trained
 from hydra_node.system import filesystem
 
@@ -77,11 +82,30 @@ class ExportCandidates:
         if self._speech and self._speech.uses_ngrams:
             from hydra_node.evaluation.decoding import write_ngrams
 
-            decoding = self.assessment.decoding if self.assessment else None
-            written = self._validation.written if not decoding or decoding.uses_written else ()
-            if sentences := [*self._transcripts, *written]:
-                write_ngrams(folder, sentences, decoding)
+            write_ngrams(folder, [*self._transcripts, *self._written], self._decoding)
         return folder
+
+    @property
+    def _decoding(self) -> Decoding | None:
+        return self.assessment.decoding if self.assessment else None
+
+    @property
+    def _written(self) -> tuple[str, ...]:
+        """The written texts that the export's n-grams include."""
+        return self._validation.written if not self._decoding or self._decoding.uses_written else ()
+
+    def texts_by_origin(self) -> KeptTexts | None:
+        """Return the texts of the exported n-grams with their submissions, or None if nobody can withdraw any."""
+        if not (self._speech and self._speech.uses_ngrams) or self.exports_baseline:
+            return None
+        data, held_out = self._dataset_if_available
+        if data is None or not data.lineage.origins:
+            return None
+        [column] = with_role(data.columns, "completion")
+        rows = zip((row[column.name] or "" for row in data), data.lineage.row_origins(), strict=False)
+        texts, origins = zip(*(each for index, each in enumerate(rows) if index not in held_out), strict=True)
+        spelled = [each if each in self._transcripts else "" for each in map(Spelling.of(texts).spell, texts)]
+        return KeptTexts(Lineage.of((), origins), spelled, self._written)
 
     @cached_property
     def _network_folder(self) -> Path:
@@ -102,9 +126,14 @@ class ExportCandidates:
 
     @cached_property
     def _transcripts(self) -> set[str]:
-        """The transcripts that a model with an n-gram model was trained on, or none if they have been erased."""
+        """The transcripts that a model with an n-gram model was trained on, as far as they have not been erased."""
         from hydra_node.evaluation.decoding import read_transcripts
 
+        home, number = self.home, self.trained.job_id
+        if home and number and (texts := load_texts(model_folder(home, number))):
+            kept = load_kept_model(home, number)
+            if kept and kept.spec_hash == self.trained.spec.digest():
+                return set(texts.transcripts)
         assert isinstance(self.recipe, TransformersRecipe) and self.recipe.ctc
         try:
             train, _ = open_samples(self.ipfs, self.program).split(self.program.spec)
@@ -152,11 +181,12 @@ class ExportCandidates:
         Raises:
             HydraError: The baseline may be exported, but nothing tells which of the two models is better.
         """
-        key = f"{self.trained.checkpoint}{self._validation.written_digest}{self._free_model}"
+        key = str(self.trained.checkpoint)
         validation = self.trained.validation
         may_export_baseline = bool(validation and validation.may_export_baseline) and not self.wants_trained
         found = records.load_assessment(self.home, key) if self.home else None
-        if found is None:
+        # Jobs with other written texts or another rival can reach the same checkpoint.
+        if found is None or (found.decoding and (found.written_digest, found.free_model) != self._setting):
             try:
                 found = self._assess()
             except (HydraError, OSError, MemoryError) as error:
@@ -250,7 +280,12 @@ class ExportCandidates:
         assessment = assess(metric_of(recipe), validation, trained, reference, further)
         if assessment is None:
             raise HydraError("no held-out row can be scored")
-        return msgspec.structs.replace(assessment, decoding=decoding, free_model=self._free_model)
+        digest, free_model = self._setting
+        return msgspec.structs.replace(assessment, decoding=decoding, written_digest=digest, free_model=free_model)
+
+    @property
+    def _setting(self) -> tuple[str, str]:
+        return self._validation.written_digest, self._free_model
 
     def _run_trained(self, rows: "HeldOutRows", examples: int) -> tuple[Decoding | None, list[Prediction]]:
         """Return the trained model's answers for the held-out rows, with the best use of its n-grams if it has any."""
