@@ -133,7 +133,7 @@ def test_a_default_job_learns_and_every_way_to_run_its_export_agrees(workshop, b
     )
     (root / "clips.json").write_text(json.dumps(rows_of(workshop, dict.fromkeys(sentences(90)))))
     (root / "words.txt").write_text("ሰሰሰሰ\n" + "\n".join(sentences(200)), encoding="utf-8")
-    request = JobRequest(data=[root / "clips.json", root / "words.txt"], training=TrainingOptions(steps=500, lr=0.008))
+    request = JobRequest(data=[root / "clips.json", root / "words.txt"], training=TrainingOptions(steps=200, lr=0.008))
 
     exported = Client(Config(home=root / "home")).train_locally(request, root / "out")
 
