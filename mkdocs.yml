@@ -41,7 +41,6 @@ markdown_extensions:
 validation:
   nav: { omitted_files: warn }
   links: { anchors: warn }
-not_in_nav: decisions/0*.md  # listed in decisions/index.md
 nav:
   - Home: index.md
   - On this machine:
@@ -94,6 +93,8 @@ nav:
   - Explanation:
       - explanation/architecture.md
       - explanation/data-flow.md
+      - explanation/planning.md
+      - explanation/speech.md
       - explanation/training.md
       - explanation/exact.md
       - explanation/allreduce.md
@@ -107,4 +108,3 @@ nav:
       - Data scoring: explanation/scoring.md
       - Audits: explanation/audit.md
       - Threat model: explanation/threat-model.md
-      - Design decisions: decisions/index.md

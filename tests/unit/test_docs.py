@@ -87,12 +87,3 @@ def test_the_reading_guides_name_functions_that_exist(page: str) -> None:
 def test_a_guide_opens_with_whom_it_is_for(page: Path) -> None:
     _title, opening, *_ = page.read_text(encoding="utf-8").split("\n\n")
     assert opening.startswith(("This guide is for", "This tutorial is for"))
-
-
-def test_every_decision_that_the_code_cites_exists() -> None:
-    records = {path.name[:4] for path in ROOT.glob("docs/decisions/0*.md")}
-    sources = [*ROOT.glob("node/**/*.py"), *ROOT.glob("validator/**/*.py"), *ROOT.glob("contracts/**/*.sol")]
-    citations = {
-        path: re.findall(r"[Dd]ecisions?[\s#/]+(0\d{3})", path.read_text(encoding="utf-8")) for path in sources
-    }
-    assert {path: numbers for path, numbers in citations.items() if set(numbers) - records} == {}

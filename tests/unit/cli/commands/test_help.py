@@ -55,7 +55,7 @@ def test_every_parameter_has_help() -> None:
 
 
 def test_some_guide_names_every_option() -> None:
-    pages = [page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "decisions"]
+    pages = (ROOT / "docs").rglob("*.md")
     named = {flag for page in pages for flag in re.findall(r"--[\w-]+", page.read_text(encoding="utf-8"))}
     options = {(*each.opts, *each.secondary_opts) for _, command in COMMANDS for each in command.params}
     assert [flags for flags in options if flags[0].startswith("--") and named.isdisjoint(flags)] == []
