@@ -5,7 +5,7 @@ Speeds are per CPU second; the browser's includes all of its processes and decod
 is browser over native. The browser runs on the same processor as the executor: no phone is measured.
 `memory` is the peak resident memory of the tab's process, from the download to the last gradient, on Linux.
 
-With `--speech ARCHIVE`, it plans the default job for the archive's folder `train` instead, and computes one real clip
+With `--speech ARCHIVE`, it plans a Whisper job for the archive's folder `train` instead, and computes one real clip
 in each bucket, in a tab with one thread and then with four. `cost` is the CPU seconds for a second of sound, in which
 each bucket counts as often as the job uses it, with its padding and its windows of 30 seconds.
 """
@@ -39,6 +39,7 @@ from hydra_node.gateway.compute.download import Download, prepare_download
 from hydra_node.gateway.compute.image import MAX_THREADS
 from hydra_node.gateway.protocol import result_digest
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.models.recipe import SMALL_SPEECH_MODEL
 
 MODE = result.Mode.LOCAL
 NAMES = ("cnn", *MODELS)
@@ -100,7 +101,7 @@ def _measure(engine: BrowserEngine, program: Program, turns: int) -> Iterator[Fi
 def _measure_speech(engine: BrowserEngine, archive: Path, folder: Path, turns: int) -> Iterator[Figure]:
     recordings = recognizers.unpack(archive, folder / "data") / "train"
     with offline_ipfs(folder) as ipfs:
-        spec = plan_request(ipfs, data=str(recordings)).spec
+        spec = plan_request(ipfs, model=SMALL_SPEECH_MODEL, data=str(recordings)).spec
         program = open_program(ipfs, spec)
         download = prepare_download(program)
         model = FlatModel.of(program)

@@ -2,14 +2,14 @@
 
     python -m benchmarks.story ARCHIVE [--contenders group local] [--clips N] [--keep FOLDER] [--json OUT]
 
-ARCHIVE is a tar file as for `benchmarks.recognizer`. Both contenders train whisper-tiny with Hydra's defaults on the
-archive's folder `train`. Their exports are converted as their cards say, and scored on `test` in faster-whisper.
+ARCHIVE is a tar file as for `benchmarks.recognizer`. Both contenders train the quick job on the archive's folder
+`train`. Their exports are scored on `test` with the code on their cards.
 
 - `group` follows docs/tutorials/speech.md. The organizer starts a host, and does everything else on its page, in
   Chromium. Thirty phones answer the archive's sentences with its recordings, of which a tenth is spoiled. Each person
   then listens to twenty clips, the most doubted first. The organizer drops nothing by hand. Three members train the
   quick job, each behind its own router, with an uplink of 20 Mbit/s. See `benchmarks.support.weekend`.
-- `local` is `job create --local` on the unspoiled recordings: what one person could do who already had them.
+- `local` is `job create --local --quick` on the unspoiled recordings: what one person who had them could do.
 
 `--keep` keeps the exports, the computers' files and the tutorial's screenshots. `--clips` shortens the run for a trial.
 
@@ -35,7 +35,7 @@ from benchmarks.support.weekend import new_weekend
 from harness import recognizers
 from harness.error_rates import character_error, word_error
 from hydra_node.models.huggingface import base_model
-from hydra_node.models.recipe import SMALL_SPEECH_MODEL
+from hydra_node.models.recipe import SMALL_SPEECH_MODEL, SPEECH_MODEL
 
 MODE = result.Mode.PAID
 Figure = tuple[str, str, float]
@@ -86,11 +86,10 @@ def measure(contender: Contender, data: Path, export: Path) -> Iterator[Figure]:
         yield from train_as_a_group(data, export)
     else:
         started = time.monotonic()
-        run_job(["--data", data / "train", "--model", SMALL_SPEECH_MODEL], export)
+        run_job(["--data", data / "train", "--quick"], export)
         yield "training_seconds", "s", time.monotonic() - started
     test = recognizers.list_recordings(data / "test")
-    as_on_the_card, _ = recognizers.in_faster_whisper(export)
-    heard = as_on_the_card(test.paths)
+    heard = recognizers.exported(export)(test.paths)
     yield "character_error", "", character_error(test.texts, heard)
     yield "word_error", "", word_error(test.texts, heard)
 
@@ -105,7 +104,8 @@ def main() -> None:
     options = parser.parse_args()
     MODE.announce()
     transformers.logging.set_verbosity_error()
-    base_model.locate(SMALL_SPEECH_MODEL, print)  # the homes have no internet
+    for model in (SPEECH_MODEL, SMALL_SPEECH_MODEL):
+        base_model.locate(model, print)  # the homes have no internet
     rows = []
     with contextlib.ExitStack() as stack:
         scratch = Path(options.keep or stack.enter_context(tempfile.TemporaryDirectory())).absolute()

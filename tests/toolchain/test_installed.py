@@ -99,6 +99,7 @@ def organizer(source, tmp_path_factory):
 
 def test_it_trains_on_real_recordings_and_its_export_transcribes_one(organizer):
     require_model("openai/whisper-tiny")
+    require_model("facebook/w2v-bert-2.0")
     speech = organizer.folder / "speech"
     with tarfile.open(require_data(data.SPOKEN_DIGITS)) as archive:
         rows = list(csv.DictReader(archive.extractfile("metadata.csv").read().decode().splitlines()))
@@ -110,7 +111,7 @@ def test_it_trains_on_real_recordings_and_its_export_transcribes_one(organizer):
     with (speech / "metadata.csv").open("w", newline="") as file:
         csv.writer(file).writerows([chosen[0], *(row.values() for row in chosen)])
 
-    organizer.events("job", "create", "--local", "--data", "speech", "--epochs", "3", "--out", "model")
+    organizer.events("job", "create", "--local", "--data", "speech", "--quick", "--out", "model")
     written = organizer.run(organizer.python, "model/predict.py", "new.wav")
     assert re.findall(r"\w+", written.lower()) in (["seven"], ["7"])
 

@@ -19,7 +19,7 @@ from harness.microphone import HAS_PLAYED, WATCH, Microphone
 from harness.organizer_page import SLOW_MS
 from harness.phone_page import TIMEOUT_MS, hear_next_clip, join_page, new_phone, open_page, shows, submit, vote
 from hydra_node.datasets import audio
-from hydra_node.models.recipe import SMALL_SPEECH_MODEL
+from hydra_node.models.recipe import SMALL_SPEECH_MODEL, SPEECH_MODEL
 from tests.support.gateway import phone_browser
 from tests.support.hub import require_model
 from tests.support.organizer import Organizer, organizer_in
@@ -176,6 +176,7 @@ def score_again(home: Path, campaign: int) -> str:
 
 
 def test_a_group_makes_a_speech_recognizer(tmp_path: Path) -> None:
+    require_model(SPEECH_MODEL)  # which is planned, although tabs then train the small one
     require_model(SMALL_SPEECH_MODEL)
     if not shutil.which(voices.SYNTHESIZER):
         pytest.skip(f"{voices.SYNTHESIZER} is not installed")

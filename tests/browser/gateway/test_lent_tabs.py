@@ -1,4 +1,4 @@
-"""A default Whisper job on a hosted network starts with only the host and one person's tab, and credits that person."""
+"""A Whisper job on a hosted network starts with only the host and one person's tab, and credits that person."""
 
 import contextlib
 import re
@@ -54,7 +54,9 @@ def test_a_tab_trains_a_whisper_job_and_its_person_is_credited(tmp_path: Path) -
         told: list[Event] = []
         organizer = Client(host.owner.config, password=PASSWORD, on_event=told.append)
         training = TrainingOptions(steps=200, validation_split=0, target_language="en")
-        organizer.create_job(JobRequest(data=write_clips(tmp_path / "clips"), training=training))
+        organizer.create_job(
+            JobRequest(model=SMALL_SPEECH_MODEL, data=write_clips(tmp_path / "clips"), training=training)
+        )
         [plan] = [each for each in told if isinstance(each, Plan)]
         print(plan.message)
         assert "laptops' browser tabs" in plan.message and "LoRA rank 16" in plan.message

@@ -1,4 +1,4 @@
-"""The export of a default speech job works for pauses, for long recordings and in faster-whisper."""
+"""The export of a Whisper job works for pauses, for long recordings and in faster-whisper."""
 
 import csv
 import tarfile
@@ -17,7 +17,9 @@ pytestmark = pytest.mark.slow
 
 def check_uses(train: Path, test: recognizers.Recordings, scratch: Path, max_error: float) -> None:
     require_model(SMALL_SPEECH_MODEL)
-    Client(Config(home=scratch / "home")).train_locally(JobRequest(data=train), scratch / "model")
+    Client(Config(home=scratch / "home")).train_locally(
+        JobRequest(model=SMALL_SPEECH_MODEL, data=train), scratch / "model"
+    )
     errors = recognizers.errors_in_use(scratch / "model", test, scratch)
     print(errors)
     assert errors["recorded"] <= max_error
@@ -38,7 +40,7 @@ def test_single_words(tmp_path: Path) -> None:
     check_uses(folder, recognizers.Recordings(paths[1::15], texts[1::15]), tmp_path, max_error=0.05)
 
 
-@pytest.mark.stress  # it repeats the test above, and the local job of `benchmarks.story`
+@pytest.mark.stress  # it repeats the test above on far more data
 @pytest.mark.timeout(3 * 3600)
 def test_sentences_of_a_language_that_whisper_hardly_knows(tmp_path: Path) -> None:
     folder = recognizers.unpack(require_data(data.READ_SENTENCES), tmp_path / "data")

@@ -43,7 +43,7 @@ def test_a_night_buys_as_many_passes_of_the_default_job_as_the_ready_computers_c
     plan = speech_plan(32_000)
     quick, overnight = quick_and_overnight(plan, [LAPTOP, PAUSED, TAB])
     assert (quick.model, quick.quick, quick.epochs, quick.passes, quick.computers) == ("auto", True, None, 10, 1)
-    assert (overnight.model, overnight.quick) == ("auto", False) and overnight.epochs == overnight.passes < 10
+    assert (overnight.model, overnight.quick) == ("auto", False) and 2 <= overnight.passes < 10
     assert quick.seconds < overnight.seconds <= NIGHT_SECONDS
     assert quick_and_overnight(plan, [LAPTOP] * 4)[1].passes > overnight.passes
 
