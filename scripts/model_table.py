@@ -43,7 +43,7 @@ model of each type was loaded and traced. A test compares the gradient of every 
 A type that is not listed may work too. `job create --dry-run` tells you without spending anything: it traces your model
 and compares its gradient with PyTorch's. A model that works may still be too large for the trainers' memory.
 
-- w2v-BERT (`wav2vec2-bert`), the default for speech, is not listed, because Hydra [gives it a head of its own](../explanation/speech.md).
+- w2v-BERT, the default for speech, gets [a head of its own](../explanation/speech.md), and is not listed.
 - A language model that also reads images is trained on text only.
 - Models with LongRoPE, such as Phi-3.5 and Phi-4-mini, are refused, because they change a buffer as they run.
 - LoRA leaves out the `dt_proj` and `out_proj` of state-space layers, whose code can bypass an adapter.
