@@ -11,6 +11,7 @@ from hydra_node.events import Listener
 from hydra_node.protocol.campaigns.budget_queue import expire_overdue
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 from hydra_node.roles.contributor import workflow
+from hydra_node.roles.participant import kubo
 from hydra_node.roles.participant.status import CampaignStatus, campaign_status
 from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns import follow, invitations
@@ -45,7 +46,7 @@ class Campaign(EscrowHandle[Dataset]):
         background node claims the reward; otherwise `Client.claim` does. Submitting the same data again resumes.
 
         Args:
-            data: A file or a folder with items like the campaign's reference.
+            data: A file or a folder, or its CID in IPFS, with items like the campaign's reference.
             columns: Which of its columns are which, if their names differ from the reference's.
             invitation: A link from the sponsor. An invitation of this wallet's address applies by itself.
             wait: Whether to return only once the data is scored and paid.
@@ -57,7 +58,8 @@ class Campaign(EscrowHandle[Dataset]):
         if not data:  # as a path, it would mean everything in the working directory
             raise InvalidOptionError("data is empty", expected="the name of a file or a folder")
         reading = columns or ReadOptions()
-        number = workflow.submit(self._session, self._latest, Path(data), reading, invitation=invitation, wait=wait)
+        path = Path(kubo.local_copy(self._session, str(data)))
+        number = workflow.submit(self._session, self._latest, path, reading, invitation=invitation, wait=wait)
         return Submission(self._session, number)
 
     def invite(

@@ -179,8 +179,7 @@ class Client:
         """The datasets, models and other content that the wallet's node keeps on disk, to list or to remove."""
         from hydra_node.client.storage import Storage
 
-        kubo_api = self.config.ipfs_api if self.session.host_key is None else ""  # a hosted network's data is private
-        return Storage(WalletNode(self.session).block_store(), self._resolve, kubo_api)
+        return Storage(self.session)
 
     # The wallet
 
@@ -500,13 +499,9 @@ class Client:
     def dataset(self, cid: str) -> Dataset:
         """Return the dataset with this CID, without fetching it. "campaign:N" waits for that campaign's dataset."""
         from hydra_node.client.datasets import Dataset
-
-        return Dataset(self.session, self._resolve(cid))
-
-    def _resolve(self, name: str) -> str:
         from hydra_node.roles.sponsor.campaigns import data_sources
 
-        return str(data_sources.look_up(self.session, name))
+        return Dataset(self.session, data_sources.look_up(self.session, cid))
 
     def _require_permission_to_sponsor(self) -> None:
         """Ask a host first, so that a member who may not sponsor is not even told to install the `sponsor` extra."""

@@ -1,19 +1,18 @@
-"""List and remove the content that a wallet's node keeps on disk, and copy it to and from the public IPFS network.
+"""List and remove the content that a wallet's node keeps on disk, and copy it to and from the public IPFS network."""
 
-Hydra's peers use the CIDs of IPFS, but not its Bitswap protocol, so the two networks cannot exchange blocks directly.
-Nothing crosses unless the user asks for it. A Kubo daemon announces every block that it has, which would disclose a
-submission before its reveal. And if peers' requests reached Kubo, anybody could make this node distribute anything.
-"""
-
-from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import StrEnum, auto
+from pathlib import Path
 
 from hydra_node.errors import HydraError
+from hydra_node.events import Busy
 from hydra_node.ipfs.blockstore import tags
-from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import InvalidCidError
+from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.kubo import bridge
+from hydra_node.session.node import WalletNode
+from hydra_node.session.session import Session
 
 
 class ContentState(StrEnum):
@@ -44,10 +43,9 @@ class Storage:
     Get it from `Client.storage`. Wherever a method takes a `cid`, "campaign:N" names that campaign's dataset.
     """
 
-    def __init__(self, store: BlockStore, resolve: Callable[[str], str], kubo_api: str) -> None:
-        self._kubo_api = kubo_api
-        self._resolve = resolve
-        self._store = store
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._store = WalletNode(session).block_store()
 
     def contents(self) -> list[Content]:
         """List the pinned content."""
@@ -65,42 +63,64 @@ class Storage:
 
     def remove(self, cid: str) -> int:
         """Delete content, and return the bytes freed. Blocks shared with other content stay."""
-        root = Cid.parse(self._resolve(cid))
+        root = self._resolve(cid)
         # A running job's evidence is not the user's to delete: its loss would cost pay or stake.
         models = [pin for pin, (tag, target) in self._pins().items() if tag.startswith("model/") and target == root]
         return self._store.discard(root, *models)
 
-    def publish(self, cid: str) -> None:
-        """Copy content to the Kubo daemon of the setting `ipfs_api`, and pin it there, so that anybody can fetch it.
+    def publish(self, content: str | Path) -> str:
+        """Pin content in the Kubo daemon of the setting `ipfs_api`, so that anybody can fetch it, and return its CID.
+
+        Args:
+            content: A file or a folder, such as an exported model, whose hidden files are left out. Or the CID of
+                something that this node keeps, unless the network is a hosted one, whose data is only for its members.
 
         Raises:
-            HydraError: No daemon is set, the network is a hosted one, this node lacks the content, or Kubo fails.
+            HydraError: No daemon is set, the content is private or missing, or Kubo fails.
         """
-        root = Cid.parse(self._resolve(cid))
-        with self._connect_to_kubo() as kubo:
-            # Send every block first, or Kubo would search its network for the missing ones.
-            for block in self._store.walk(root):
-                kubo.put_block(replace(block, version=1), self._store.get(block))
-            kubo.pin(root)
+        from hydra_node.roles.participant import kubo
+
+        path = Path(content).expanduser()
+        with kubo.connect(self._session) as daemon:
+            self._session.report(Busy(f"copying {content} to Kubo"))
+            if content and path.exists() and not _is_cid(str(content)):
+                unixfs.scan(path)  # which refuses a link, since that could lead to anything on this machine
+                return str(daemon.add_by_daemon(path.resolve()))
+            if self._session.host_key is not None:
+                raise HydraError(
+                    f"{content} is no file or folder, and what a node keeps for a hosted network is only for members",
+                    remedy="if they agree, save it with `job export` or `dataset pull`, and publish that folder",
+                )
+            root = self._resolve(str(content))
+            bridge.copy_to_kubo(self._store, root, daemon)
+        return str(root)
 
     def fetch(self, cid: str) -> None:
         """Download content from IPFS through the Kubo daemon of the setting `ipfs_api`, and pin it in this node.
 
         Raises:
-            HydraError: No daemon is set, the network is a hosted one, or the content is not found.
+            HydraError: No daemon is set, or the content is not found.
         """
-        root = Cid.parse(self._resolve(cid))
-        with self._connect_to_kubo() as kubo:
-            for block in self._store.walk(root):  # which reads the links of a block only after it has yielded the block
-                if not self._store.has(block):
-                    self._store.put(block, kubo.block(block))  # which verifies the block against its CID
-        self._store.pin(root)
+        from hydra_node.roles.participant import kubo
 
-    def _connect_to_kubo(self) -> IpfsClient:
-        if not self._kubo_api:
-            remedy = "on a public network, start `ipfs daemon` and run: hydra-node config set ipfs_api ADDRESS"
-            raise HydraError("this node uses no Kubo daemon", remedy=remedy)
-        return IpfsClient(self._kubo_api)
+        # On a hosted network, a campaign's CID is private, and Kubo would pass it on to strangers.
+        root = self._resolve(cid) if self._session.host_key is None else Cid.parse(cid)
+        with kubo.connect(self._session) as daemon:
+            bridge.copy_from_kubo(self._store, root, daemon, kubo.show_progress(self._session, cid))
+
+    def _resolve(self, name: str) -> Cid:
+        from hydra_node.roles.sponsor.campaigns import data_sources
+
+        return Cid.parse(data_sources.look_up(self._session, name))
 
     def _pins(self) -> dict[Cid, tuple[str, Cid]]:
         return {pin: tags.read(self._store, pin) for pin in self._store.pins()}
+
+
+def _is_cid(name: str) -> bool:
+    """`ipfs get` names what it saves by its CID. Such a folder may have been changed since, so the CID wins."""
+    try:
+        Cid.parse(name)
+    except InvalidCidError:
+        return False
+    return True

@@ -1,5 +1,6 @@
 """Turn a user's files into a dataset in IPFS."""
 
+import os
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -18,21 +19,24 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.system import filesystem
 
-_FILE_CID = re.compile(r"Qm[1-9A-HJ-NP-Za-km-z]{44}|baf(yb|kr)ei[a-z2-7]{52}")
+_FILE_CID = r"Qm[1-9A-HJ-NP-Za-km-z]{44}|baf(?:yb|kr)ei[a-z2-7]{52}"
+_IPFS_PATH = re.compile(rf"(?:/ipfs/|ipfs:/+)?({_FILE_CID})(/.*)?")
+
+
+def ipfs_path(source: str) -> tuple[Cid, list[str]] | None:
+    """Parse a user's name for an ordinary file or folder in IPFS, such as "Qm.../train.csv" or "ipfs://bafybei...".
+
+    Returns:
+        The CID and the names of the path below it, or None for any other name, such as a dataset's CID.
+    """
+    match = _IPFS_PATH.fullmatch(source.replace(os.sep, "/"))
+    return (Cid.parse(match[1]), list(filter(None, (match[2] or "").split("/")))) if match else None
 
 
 def dataset_cid(source: str) -> Cid | None:
-    """Parse a user's name for some data as the CID of a dataset, or return None if it is no CID, such as a path.
-
-    Raises:
-        InvalidDataError: It is the CID of a plain file or folder in IPFS.
-    """
-    if _FILE_CID.fullmatch(source):
-        raise InvalidDataError(
-            f"{source} is a file or a folder in IPFS, and not a dataset",
-            remedy=f"download it with `ipfs get {source} -o NAME`, with a name such as data.csv, and pass that name",
-        )
-    return Cid.parse(source) if re.fullmatch(r"baf[a-z2-7]{40,}", source) else None
+    """Parse a user's name for some data as the CID of a dataset, or return None for any other name, such as a path."""
+    is_dataset = re.fullmatch(r"baf[a-z2-7]{40,}", source) and not ipfs_path(source)
+    return Cid.parse(source) if is_dataset else None
 
 
 @contextmanager

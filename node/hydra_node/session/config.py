@@ -59,7 +59,7 @@ class Config(Options):
     A network that was joined by a link uses a subdirectory of its own.
     """
     ipfs_api: Annotated[str, NO_FLAG] = ""
-    """Multiaddr of a Kubo daemon's RPC API, for `data publish` and `data fetch`."""
+    """Multiaddr of a Kubo daemon's RPC API, through which you publish to IPFS and name data in it."""
     max_fee: Annotated[str, NO_FLAG] = ""
     """Maximum gas fee of one transaction. Urgent ones, such as votes, may cost ten times that. Default: "0.02 ETH"."""
     moderation: Annotated[str, NO_FLAG] = ""

@@ -46,9 +46,3 @@ def test_only_complete_datasets_stay_pinned(tmp_path, monkeypatch):
         assert BlockStore(tmp_path / "store").pins() == {cid}
         BlockStore(tmp_path / "store").gc()
         assert list(sharded.open_dataset(ipfs, cid)) == [{"a": 1, "label": 0}] * 600
-
-
-@pytest.mark.parametrize("cid", ["Qmf412jQZiuVUtdgnB36FXFX7xg5V6KEbSJ4dpQuhkLyfD", "bafybei" + "a" * 52])
-def test_a_file_in_ipfs_must_be_downloaded_first(cid):
-    with pytest.raises(InvalidDataError, match=f"ipfs get {cid}"):
-        importing.dataset_cid(cid)

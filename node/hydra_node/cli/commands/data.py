@@ -14,6 +14,7 @@ from hydra_node.client.campaigns import Campaign
 from hydra_node.client.client import Client
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.roles.contributor.status import SubmissionStatus
 
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file; or campaign:N.")]
@@ -84,15 +85,20 @@ def list_(client: Client, output: Output) -> None:
     output.table("content", ("cid", "state", "tag"), rows, "no pinned content")
 
 
-def publish(content: ContentArgument, client: Client, output: Output) -> None:
+def publish(
+    content: Annotated[str, typer.Argument(help="File or folder, such as an exported model; a CID; or campaign:N.")],
+    client: Client,
+    output: Output,
+) -> None:
     """Copy content to your Kubo daemon, from which anybody can fetch it.
 
     Copies that other IPFS nodes make cannot be erased.
 
-    Example: hydra-node data publish bafybei...
+    Example: hydra-node data publish my-model/
     """
-    client.storage.publish(content)
-    output.event("published", f"{content} is pinned in Kubo", cid=content)
+    cid = client.storage.publish(content)
+    command = "hydra-node data fetch" if Cid.parse(cid).codec is Multicodec.DAG_CBOR else "ipfs get"
+    output.event("published", f"{content} is pinned in Kubo; anybody can now run: {command} {cid}", cid=cid)
 
 
 def fetch(content: ContentArgument, client: Client, output: Output) -> None:

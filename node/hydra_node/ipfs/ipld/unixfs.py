@@ -69,7 +69,9 @@ def _define_message(name: str, **fields: Any) -> Any:
 _PBLink = _define_message("PBLink", Hash=_BYTES, Name=_BYTES, Tsize=_NUMBER)
 _PBNode = _define_message("PBNode", Data=_BYTES, Links=_LINKS)
 # Enums are encoded as varints, so `Type`, which holds a `UnixfsKind`, needs no enum descriptor.
-_UnixFs = _define_message("UnixFs", Type=_NUMBER, Data=_BYTES, filesize=_NUMBER, blocksizes=_NUMBERS)
+_UnixFs = _define_message(
+    "UnixFs", Type=_NUMBER, Data=_BYTES, filesize=_NUMBER, blocksizes=_NUMBERS, hashType=_NUMBER, fanout=_NUMBER
+)
 _Skimmed = _define_message("Skimmed", first=_BYTES, second=_BYTES)
 """Any message, read without building its repeated fields.
 
@@ -113,7 +115,7 @@ def decode_dag_pb(block: bytes) -> PbNode:
 CHUNK_BYTES = 256 * 1024
 LINKS_PER_NODE = 174
 MAX_DIRECTORY_BYTES = 256 * 1024
-"""Maximum total size of a directory's names and CIDs. Kubo shards larger directories (HAMT), which are refused."""
+"""Maximum total size of a directory's names and CIDs. Kubo shards larger directories (HAMT), which are only read."""
 MAX_DEPTH = 16
 """The most levels in a file's tree of blocks. With the usual 174 links per block, 7 levels already exceed any disk."""
 # These two bound the size of a file's blocks, or padding would defeat every limit on the size of its content.
@@ -127,7 +129,7 @@ Put = Callable[[Cid, bytes], object]
 
 
 class UnixfsKind(IntEnum):
-    """What a UnixFS node represents, such as a file or a directory. Hydra reads only RAW, FILE and DIRECTORY."""
+    """What a UnixFS node represents, such as a file or a directory. Hydra reads neither METADATA nor SYMLINK."""
 
     RAW = 0
     DIRECTORY = 1
@@ -162,6 +164,7 @@ class FsNode:
         size: The bytes of file content in and under the block.
         links: Its children.
         block_sizes: The bytes of file content under each of the `links`.
+        fanout: The number of buckets in a block of a sharded directory.
     """
 
     kind: UnixfsKind
@@ -169,6 +172,7 @@ class FsNode:
     size: int
     links: tuple[Link, ...]
     block_sizes: tuple[int, ...]
+    fanout: int = 0
 
 
 class FileWriter:
@@ -289,7 +293,7 @@ def read_node(cid: Cid, block: bytes) -> FsNode:
         raise MalformedNodeError(f"{cid} is not a UnixFS node ({error})") from error
     if node.data is None or not message.HasField("Type"):
         raise MalformedNodeError(f"{cid} is not a UnixFS node")
-    fs = FsNode(kind, message.Data, message.filesize, node.links, tuple(message.blocksizes))
+    fs = FsNode(kind, message.Data, message.filesize, node.links, tuple(message.blocksizes), message.fanout)
     if kind in (UnixfsKind.FILE, UnixfsKind.RAW):
         _check_file_node(cid, fs)
     return fs

@@ -2,6 +2,7 @@
 
 import io
 import ipaddress
+import re
 import threading
 import time
 import warnings
@@ -38,6 +39,7 @@ _IDLE_CONNECTIONS = 2
 _TIMEOUT_MARGIN = 5.0
 """Seconds added to the socket timeout, so that the daemon can report its own timeout first."""
 _BLOCKS_PER_REQUEST = 16
+_NOT_HIDDEN = re.compile(r"(?!(.*[/\\])?\.)", re.DOTALL)  # the glob "**" would match hidden files in subfolders
 _NOT_FOUND = ("not found", "could not find", "no link named")
 
 # ipfshttpclient passes a deprecated option to urllib3, and users cannot act on the warning.
@@ -143,6 +145,16 @@ class IpfsClient:
             self.pin(root)
         return root
 
+    def add_by_daemon(self, path: Path) -> Cid:
+        """Have a Kubo daemon store and pin a file or folder, as `ipfs add -r --cid-version=1` does, and return its CID.
+
+        Unlike `add`, this leaves out hidden files, takes folders of any size, and trusts the daemon's CID.
+        """
+        options = self._options(streamed=True)
+        with self._connection(f"add {path}") as kubo:
+            added = kubo.add(path, recursive=True, pattern=_NOT_HIDDEN, cid_version=1, raw_leaves=True, **options)
+        return Cid.parse((added[-1] if isinstance(added, list) else added)["Hash"])
+
     def cat(self, cid: Cid, max_bytes: int = DEFAULT_MAX_BYTES, *, timeout: float | None = None) -> bytes:
         """Return the verified contents of the UnixFS file `cid`.
 
@@ -154,14 +166,19 @@ class IpfsClient:
             MalformedNodeError: `cid` is not a valid UnixFS file.
             CorruptBlockError: The node returned data that does not match the CID.
         """
+        content = io.BytesIO()
+        content.writelines(self.chunks(cid, max_bytes, timeout=timeout))
+        return content.getvalue()
+
+    def chunks(self, cid: Cid, max_bytes: int, *, timeout: float | None = None) -> Iterator[bytes]:
+        """Yield the verified contents of the UnixFS file `cid`, block by block. Raises as `cat` does."""
         # Kubo's own `cat` returns only the content, which cannot be verified without knowing how it was chunked.
         walk = unixfs.FileWalk(cid, max_bytes)
         timer = _StallTimer(cid, self._seconds(timeout))
-        content = io.BytesIO()
         while walk.wanted is not None:
             chunk = walk.feed(self.block(walk.wanted, timeout=timeout))
-            timer.advance(content.write(chunk))
-        return content.getvalue()
+            timer.advance(len(chunk))
+            yield chunk
 
     def ls(self, cid: Cid, max_entries: int = unixfs.MAX_LINKS) -> list[DirectoryEntry]:
         """Return a directory's entries in name order, or an empty list for a file. Raises as `cat` does."""

@@ -23,6 +23,7 @@ from hydra_node.events import Busy, Listener, Notice, Topic
 from hydra_node.ipfs.atomic_files import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.roles.participant import kubo
 from hydra_node.roles.participant.own_host import readable_collections
 from hydra_node.roles.participant.stored_datasets import successor_of
 from hydra_node.roles.participant.withdrawals import CurrentDataset, apply_withdrawals
@@ -123,6 +124,7 @@ def export(session: Session, dataset: str, path: Path) -> int:
 
     # A folder must be new too. Among the files of an earlier export, withdrawn recordings would survive.
     with atomic_create(path) as temporary:
+        kubo.fetch_dataset(session, cid)
         cid = Cid.parse(current_dataset(session, cid).cid)
         count = run_with_peers(session, write)
     text = f"{pluralize(count, 'item')} written to {path}"

@@ -6,12 +6,14 @@ from pathlib import Path
 
 import pytest
 from PIL import Image
+from sklearn.datasets import load_iris
 
 from harness.offline import offline_ipfs
-from hydra_node import Client, Config
+from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions
 from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.roles.sponsor.campaigns import data_sources
 from tests.support.ipfs.kubo import Kubo, needs_kubo
 
 pytestmark = [pytest.mark.slow, needs_kubo]
@@ -63,3 +65,38 @@ def test_only_what_the_user_publishes_reaches_kubo(kubo: Kubo, tmp_path: Path) -
     assert str(private) not in kubo.run("refs", "local")
     kubo.run("repo", "gc", "-q")
     assert kubo.run("--offline", "cat", str(public)) == "public"
+
+
+def files_in(folder: Path) -> dict[Path, bytes]:
+    return {path.relative_to(folder): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def test_an_added_folder_is_trained_on_and_the_export_comes_back_with_ipfs_get(kubo: Kubo, tmp_path: Path) -> None:
+    (tmp_path / "flowers").mkdir()
+    load_iris(as_frame=True).frame.to_csv(tmp_path / "flowers/iris.csv", index=False)
+    data = kubo.run("add", "-Qr", tmp_path / "flowers")
+    client = client_in(tmp_path / "home", kubo)
+    client.train_locally(JobRequest(model="mlp", data=data, training=TrainingOptions(steps=20)), tmp_path / "model")
+    kubo.run("get", client.storage.publish(tmp_path / "model"), "-o", tmp_path / "copy")
+    assert Path("model.safetensors") in files_in(tmp_path / "copy")
+    assert files_in(tmp_path / "copy") == files_in(tmp_path / "model")
+
+
+def test_a_sharded_folder_crosses_both_ways_without_hidden_files(kubo: Kubo, tmp_path: Path) -> None:
+    folder = tmp_path / "many"
+    (folder / "é 1+1/deeper").mkdir(parents=True)
+    (folder / "é 1+1/deeper/100%25.txt").write_bytes(random.Random(0).randbytes(700_000))
+    (folder / "empty").touch()
+    for number in range(1200):  # names of over 256 KiB in all
+        (folder / f"{number:0200}.txt").write_text(str(number), encoding="utf-8")
+    expected = files_in(folder)
+    (folder / ".git").mkdir()
+    for hidden in (".env", ".git/config", "é 1+1/.env"):
+        (folder / hidden).write_text("secret", encoding="utf-8")
+    client = client_in(tmp_path / "home", kubo)
+    cid = client.storage.publish(folder)
+    assert files_in(Path(data_sources.fetch(client.session, cid))) == expected
+    assert kubo.run("cat", client.storage.publish(folder / f"{7:0200}.txt")) == "7"
+    (folder / "link").symlink_to(folder / ".env")
+    with pytest.raises(HydraError, match="not a regular file"):
+        client.storage.publish(folder)

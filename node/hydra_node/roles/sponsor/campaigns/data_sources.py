@@ -1,4 +1,4 @@
-"""Resolve the ways in which users name data: a path, a dataset's CID, `campaign:N`, or a handle of the Python API."""
+"""Resolve the ways in which users name data: a path, a CID, `campaign:N`, or a handle of the Python API."""
 
 import asyncio
 import re
@@ -15,6 +15,7 @@ from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.wallet.keystore import WalletNotFoundError
 from hydra_node.datasets.importing import dataset_cid
 from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.roles.participant import kubo
 from hydra_node.roles.participant.datasets import current_dataset
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.participant.own_host import readable_collections, require_migrated
@@ -34,7 +35,7 @@ class DataHandle(Protocol):
 
 
 Source = str | Path | DataHandle
-"""Anything that names data: a file or folder, a dataset's CID, "campaign:N", or a `Campaign` or `Dataset` handle."""
+"""Anything that names data: a file or folder, a CID, "campaign:N", or a `Campaign` or `Dataset` handle."""
 
 SCORES_PATIENCE_SECONDS = 120.0
 """How long a host's owner waits for a closed campaign's final scores, before the earlier checks stand in for them."""
@@ -58,7 +59,7 @@ def as_list(data: object) -> list[Any]:
 
 def look_up_all(session: Session, data: object) -> dict[str, str]:
     """Turn one or several data sources into paths or CIDs, and return them by the names that the user gave."""
-    return {_name_of(source): look_up(session, source) for source in as_list(data)}
+    return {_name_of(source): fetch(session, source) for source in as_list(data)}
 
 
 def resolve(session: Session, source: Source) -> str:
@@ -71,7 +72,7 @@ def resolve_with_identity(session: Session, source: Source) -> tuple[str, str]:
 
     The second name enters a request's idempotency key. See `CurrentDataset.identity`.
     """
-    found = look_up(session, source)
+    found = fetch(session, source)
     cid = dataset_cid(found)
     if cid is None:
         return found, found
@@ -79,8 +80,18 @@ def resolve_with_identity(session: Session, source: Source) -> tuple[str, str]:
     return dataset.cid, dataset.identity
 
 
+def fetch(session: Session, source: Source) -> str:
+    """Turn a data source into a path or a dataset's CID. What the user names by its CID is fetched from their Kubo."""
+    found = look_up(session, source)
+    if _campaign_number(source) is not None:  # its CID comes from others, so Kubo must not be asked
+        return found
+    if cid := dataset_cid(found):
+        kubo.fetch_dataset(session, cid)
+    return kubo.local_copy(session, found)
+
+
 def look_up(session: Session, source: Source) -> str:
-    """Turn a data source into a path or a CID that can be read.
+    """Turn a data source into a path or a CID.
 
     A campaign becomes the CID of its reviewed dataset. An open one gives what has come so far. For one that has closed,
     this waits for the final scores. That needs a chain and a wallet, unless this home has the campaign's collection.
