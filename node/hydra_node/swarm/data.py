@@ -1,9 +1,11 @@
-"""Loads the samples that a swarm assigns to this member from the user's PyTorch dataset or DataLoader."""
+"""Loads the samples that a swarm assigns to this member from the user's PyTorch dataset, stream or DataLoader."""
 
 import copy
+import itertools
 import logging
 import math
 import random
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from dataclasses import is_dataclass
 from functools import partial
@@ -13,7 +15,7 @@ from typing import Any, cast
 import numpy as np
 import torch
 from blake3 import blake3
-from torch.utils.data import DataLoader, IterableDataset, RandomSampler, SequentialSampler
+from torch.utils.data import DataLoader, Dataset, IterableDataset, RandomSampler, SequentialSampler
 
 from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.swarm.errors import UnsupportedLoopError
@@ -50,6 +52,41 @@ class FixedRandomState:
     __enter__ = __exit__ = _swap
 
 
+class Stream(Dataset[Any]):
+    """An iterable that is repeated endlessly, as a dataset that can be read at any position.
+
+    The latest `window` samples are kept. For an earlier one, the iterable starts over. It sees global random generators
+    of its own, so that it shuffles alike on all members.
+    """
+
+    def __init__(self, iterable: Iterable[Any], window: int) -> None:
+        self.iterable = iterable
+        self._recent: deque[Any] = deque(maxlen=window)
+        self._rewind()
+
+    def _rewind(self) -> None:
+        self._items = self._repeat()
+        self._position = 0
+        self._random = FixedRandomState()
+
+    def __getitem__(self, index: int) -> Any:
+        if index < self._position - len(self._recent):
+            self._rewind()
+        if index >= self._position:
+            with self._random:
+                self._recent.extend(itertools.islice(self._items, index + 1 - self._position))
+            self._position = index + 1
+        return self._recent[index - self._position]
+
+    def _repeat(self) -> Iterator[Any]:
+        while True:
+            items = iter(self.iterable)
+            first = list(itertools.islice(items, 1))
+            if not first:
+                raise UnsupportedLoopError("the data stream is empty, or cannot be iterated again for a new epoch")
+            yield from itertools.chain(first, items)
+
+
 class BatchSource:
     """Turns the sample positions that a swarm assigns into collated micro-batches from a dataset or DataLoader.
 
@@ -57,7 +94,7 @@ class BatchSource:
     of `Swarm.batches`.
 
     Raises:
-        UnsupportedLoopError: The dataset is an `IterableDataset`, or the DataLoader has its own sampler or no batch.
+        UnsupportedLoopError: The DataLoader has its own sampler or no batch.
     """
 
     def __init__(self, data: Any, job: SwarmJob, micro_batch_size: int | None, collate: Collate | None) -> None:
@@ -65,27 +102,27 @@ class BatchSource:
         self._dataset: Any = loader.dataset
         self._sampler: Sampler | None = None
         self.micro_batch_size = micro_batch_size or loader.batch_size or 0
-        if isinstance(loader.dataset, IterableDataset):
-            raise UnsupportedLoopError(
-                "the dataset is an IterableDataset, but each member reads only its own samples, by their positions",
-                remedy="pass a dataset with __getitem__ and __len__, such as list(dataset)",
-            )
+        is_stream = isinstance(loader.dataset, IterableDataset)
         sampler = loader.sampler
         is_plain = type(sampler) is SequentialSampler or (type(sampler) is RandomSampler and not sampler.replacement)
-        if not loader.batch_size or not is_plain:
+        if not loader.batch_size or not (is_stream or is_plain):
             raise UnsupportedLoopError(
                 "the DataLoader has its own sampler or no batch_size, but the swarm decides who trains on what",
                 remedy="pass batch_size and shuffle only; to weight samples, repeat them in a Subset",
             )
 
         workers = {name: getattr(loader, name) for name in _WORKER_OPTIONS}
-        size = len(cast(Sized, loader.dataset))
-        if loader is not data or isinstance(sampler, RandomSampler):
+        size = 0 if is_stream else len(cast(Sized, loader.dataset))
+        if is_stream:
+            samples = DataLoader(self._dataset, None, collate_fn=_unchanged, generator=torch.Generator(), **workers)
+            self._dataset = Stream(samples, max(DRY_RUN_SAMPLES, 2 * job.global_batch))
+            workers = {}
+        elif loader is not data or isinstance(sampler, RandomSampler):
             self._sampler = Sampler(job.seed, size)
 
         # An epoch of a DataLoader ends with a short or dropped batch, so the rest of its last step has no samples.
         self._epoch_samples = 0
-        if loader is data and not job.private_data:
+        if loader is data and not is_stream and not job.private_data:
             self._epoch_samples = size
             if loader.drop_last:
                 self._epoch_samples -= size % loader.batch_size
@@ -126,8 +163,8 @@ class BatchSource:
         """
         for start in range(0, DRY_RUN_SAMPLES * count, count):
             indices = np.arange(start, start + count)
-            # Neighbors in a sorted dataset are too much alike.
-            indices = indices * (1 + len(self._dataset) // (count + 1)) % len(self._dataset)
+            if not isinstance(self._dataset, Stream):  # neighbors in a sorted dataset are too much alike
+                indices = indices * (1 + len(self._dataset) // (count + 1)) % len(self._dataset)
             samples = [self._dataset[index] for index in indices.tolist()]
             if self._collate(copy.deepcopy(samples)) is not None:
                 split = max(1, (count - 1) // 2)
@@ -138,13 +175,14 @@ class BatchSource:
     def describe(self) -> dict[str, str]:
         """Return facts about the dataset by name, such as its length, which members compare to check that theirs match.
 
-        One fact is a digest of samples at evenly spaced indices.
+        One fact is a digest of samples at evenly spaced indices, or of the first samples of a stream.
         """
         facts = {
             "shuffling of the dataset": str(self._sampler is not None),
             "samples per epoch": str(self._epoch_samples),
-            "length of the dataset": str(len(self._dataset)),
         }
+        if not isinstance(self._dataset, Stream):
+            facts["length of the dataset"] = str(len(self._dataset))
         digest = self._digest()
         if digest == self._digest():
             return facts | {"samples of the dataset (see SwarmJob.private_data)": digest}
@@ -159,14 +197,17 @@ class BatchSource:
             epochs, offsets = np.divmod(positions, self._epoch_positions)
             positions = (epochs * len(self._dataset) + offsets)[offsets < self._epoch_samples]
         if self._sampler is None or not len(positions):
-            return positions % len(self._dataset)
+            return positions if isinstance(self._dataset, Stream) else positions % len(self._dataset)
         runs = np.split(positions, np.flatnonzero(np.diff(positions) != 1) + 1)
         return np.concatenate([self._sampler.indices(int(run[0]), int(run[-1]) + 1) for run in runs])
 
     def _digest(self) -> str:
-        size = len(self._dataset)
         with FixedRandomState():
-            samples = (self._dataset[index] for index in range(0, size, math.ceil(size / COMPARED_SAMPLES)))
+            if isinstance(self._dataset, Stream):
+                samples: Iterable[Any] = itertools.islice(self._dataset.iterable, COMPARED_SAMPLES)
+            else:
+                size = len(self._dataset)
+                samples = (self._dataset[index] for index in range(0, size, math.ceil(size / COMPARED_SAMPLES)))
             return blake3(repr([[*map(_summarize, _leaves(each))] for each in samples]).encode()).hexdigest()
 
 
@@ -196,3 +237,7 @@ def _summarize(value: Any) -> object:
     if array.dtype.kind == "f":
         return array.shape, [f"{part.clip(0).sum(dtype=np.float64):.3g}" for part in (array, -array)]
     return type(value).__name__ if array.dtype.kind == "O" else blake3(array.tobytes()).hexdigest(8)
+
+
+def _unchanged(sample: Any) -> Any:
+    return sample

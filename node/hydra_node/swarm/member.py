@@ -6,49 +6,51 @@ vector that it contributes to an all-reduce.
 
 import contextlib
 import math
-import os
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self, SupportsFloat, TypeVar
 
+import msgspec
 import torch
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
 
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.sampler_state import SamplerState
-from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.swarm.data import DRY_RUN_SAMPLES, BatchSource, Collate
 from hydra_node.swarm.dry_run import DryRun, LossObserver
-from hydra_node.swarm.errors import CallOrderError, UnsupportedLoopError
+from hydra_node.swarm.errors import CallOrderError
 from hydra_node.swarm.job import SwarmJob
 from hydra_node.swarm.model import MONITOR, LoopModel
 from hydra_node.swarm.network import MemberSetup, NetworkThread, shorten
+from hydra_node.swarm.ranks import ROOT_RANK, Command, Ranks
 from hydra_node.swarm.update import NO_SCALER, Stateful, UpdateRule
 from hydra_node.swarm.workload import LocalBatch, LoopWorkload
 from hydra_node.system import allocator
 
 
 class Accumulator:
-    """Adds up the gradients of the micro-batches that this member computes in one step, into one flat vector.
+    """Adds up the gradients of the micro-batches that this process computes in one step, into one flat vector.
 
     Args:
         model: The model whose gradients are collected.
-        positions: The samples that this member must compute, by their position in the order of training.
+        positions: The samples that this process must compute, by their position in the order of training.
+        total: The number of samples that all of this member's processes compute together.
         micro_batch_size: The most samples in one micro-batch.
 
     Attributes:
         micro_batches: The sample positions of each micro-batch that is still to be added, the next one first.
-        vector: This member's input to the all-reduce. It is complete once `is_done`.
+        vector: This process's part of its member's input to the all-reduce. It is complete once `is_done`.
     """
 
-    def __init__(self, model: LoopModel, positions: Indices, micro_batch_size: int) -> None:
+    def __init__(self, model: LoopModel, positions: Indices, total: int, micro_batch_size: int) -> None:
         starts = range(0, len(positions), micro_batch_size)
         self.micro_batches = deque(positions[start : start + micro_batch_size] for start in starts)
         self.vector = model.layout.zeros()
         self._model = model
-        self._total = len(positions)
+        self._total = total
+        self._share = len(positions) / total
 
     @property
     def is_done(self) -> bool:
@@ -73,7 +75,7 @@ class Accumulator:
         model.clear_gradients()
         self.micro_batches.popleft()
         if self.is_done:
-            model.add_status(parts)
+            model.add_status(parts, self._share)
 
 
 _T = TypeVar("_T")
@@ -84,7 +86,7 @@ class Swarm:
 
     Every member runs the same program and starts from one member's parameters. The result is that of one process that
     trains on the global batches. Members may join late, leave or crash; they download the current state when they
-    (re)join. For several GPUs, start one member for each.
+    (re)join. Under torchrun, all processes together are one member.
 
     Not thread-safe. Entering the context makes the process retain freed memory (`hydra_node.system.allocator`).
 
@@ -101,9 +103,10 @@ class Swarm:
         ```
     """
 
-    def __init__(self, job: SwarmJob, network: NetworkThread) -> None:
+    def __init__(self, job: SwarmJob, ranks: Ranks, network: NetworkThread | None) -> None:
         self.job = job
-        self._network = network
+        self._ranks = ranks
+        self._network = network  # only rank 0 has one
         self._model: LoopModel | None = None
         self._workload: LoopWorkload | None = None
         self._local_batch: LocalBatch | None = None
@@ -131,32 +134,33 @@ class Swarm:
         Returns:
             A context manager that connects on entry (raising `DirectoryBusyError` if `folder` is in use).
         """
-        if os.environ.get("WORLD_SIZE", "1") != "1":  # each of these processes would silently train alone
-            raise UnsupportedLoopError("torchrun has started this program", remedy="start one member for each GPU")
+        ranks = Ranks.connect()
         folder = None if folder is None else Path(folder)
-        return cls(job, NetworkThread(job, listen, folder))
+        return cls(job, ranks, NetworkThread(job, listen, folder) if ranks.rank == ROOT_RANK else None)
 
     def __enter__(self) -> Self:
         allocator.retain_freed_memory()
-        self._network.start()
+        if self._network is not None:
+            self._network.start()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._observing.close()
         if self._model is not None:
             self._model.guard.close()
-        if self.steps < self.job.steps:
-            self._network.leave()
-        if self._workload is not None:
-            self._workload.decline_until_end(self._local_batch)
-        self._network.join()
-        if kind is None:
-            self._network.raise_if_failed()
+        if self._network is not None:
+            self._leave(self._network, failed=kind is not None)
+        elif kind is None and self._has_started:
+            while self._wait(until=lambda: False) is not None:
+                pass  # torchrun's other ranks follow rank 0 until it stops
 
     @property
     def address(self) -> str:
-        """This member's network address as a multiaddr, which other members can put in `SwarmJob.bootstrap`."""
-        return self._network.address
+        """This member's network address as a multiaddr, which other members can put in `SwarmJob.bootstrap`.
+
+        Under torchrun, it is empty on all ranks but the first.
+        """
+        return self._network.address if self._network else ""
 
     @property
     def steps(self) -> int:
@@ -191,7 +195,8 @@ class Swarm:
         Call it on every remaining member, only if the others are gone for good. If they are merely cut off, both sides
         keep training, and one loses its progress when they meet again. The request lapses with the next step.
         """
-        self._network.absent_are_gone.set()
+        if self._network is not None:
+            self._network.absent_are_gone.set()
 
     def batches(
         self,
@@ -208,8 +213,8 @@ class Swarm:
         the swarm the model, the optimizer and the loss. It changes none of them.
 
         Args:
-            data: A map-style dataset, which is reshuffled every epoch, or a `DataLoader` of one, whose `shuffle`,
-                `drop_last`, `collate_fn` and workers are used.
+            data: A map-style dataset, which is reshuffled every epoch; an `IterableDataset`; or a `DataLoader` of
+                either, whose `shuffle`, `drop_last`, `collate_fn` and workers are used.
             micro_batch_size: Maximum samples per yielded batch; larger shares use gradient accumulation. Defaults to
                 the DataLoader's `batch_size`, or 1024.
             collate: Merges a list of samples into a batch. It may drop samples, and return None if none is left.
@@ -244,7 +249,9 @@ class Swarm:
 
             positions = self._next_positions()
             if positions is not None:
-                self._accumulator = Accumulator(model, positions, source.micro_batch_size)
+                own = self._ranks.share(positions)
+                self._accumulator = Accumulator(model, own, len(positions), source.micro_batch_size)
+                self._submit_and_wait_if_done(self._accumulator)  # a rank may have no samples
             elif self.steps == reported:
                 return
 
@@ -338,8 +345,10 @@ class Swarm:
         self._has_started = True
 
         setup = MemberSetup(shorten(self.job.describe() | data | model.describe()), shorten(model.describe_start()))
-        self._workload = LoopWorkload(model, self._network.peer_id, self._network.senders)
-        self._network.train(self._workload, setup)
+        setup.check(msgspec.json.decode(self._ranks.from_root(msgspec.json.encode(setup)), type=MemberSetup), "rank 0")
+        if self._network is not None:
+            self._workload = LoopWorkload(model, self._network.peer_id, self._ranks, self._network.senders)
+            self._network.train(self._workload, setup)
 
     def _remaining_micro_batches(self, source: BatchSource) -> Iterator[Any]:
         if self._accumulator is None or self._accumulator.is_done:
@@ -353,13 +362,15 @@ class Swarm:
     def _add(self, weight: float, metrics: Mapping[str, float]) -> None:
         assert self._accumulator is not None
         self._accumulator.add(weight, metrics)
-        if self._accumulator.is_done:
-            self._submit_and_wait(self._accumulator.vector)
+        self._submit_and_wait_if_done(self._accumulator)
 
-    def _submit_and_wait(self, contribution: Vector) -> None:
-        """Submit this member's contribution, and wait for the step or for more positions."""
-        assert self._local_batch is not None
-        self._local_batch.submit(contribution)
+    def _submit_and_wait_if_done(self, accumulator: Accumulator) -> None:
+        """After the last micro-batch, submit the contribution and wait for the step or for more positions."""
+        if not accumulator.is_done:
+            return
+        self._ranks.reduce(accumulator.vector)
+        if self._local_batch is not None:
+            self._local_batch.submit(accumulator.vector)
         before = self.steps
         self._queued_positions = self._wait(until=lambda: self.steps > before)
 
@@ -376,12 +387,27 @@ class Swarm:
 
     def _wait(self, until: Callable[[], bool]) -> Indices | None:
         """Apply the swarm's steps until it assigns positions; return None once `until()` holds or it has ended."""
-        assert self._workload is not None
+        assert self._model is not None
+        if self._network is None or self._workload is None:
+            return self._ranks.follow(self._model, until)
         self._local_batch = self._workload.next_local_batch(until)
         if self._local_batch is None:
             self._network.raise_if_failed()
             return None
+        self._ranks.send(Command.BATCH, self._local_batch.positions)
         return self._local_batch.positions
+
+    def _leave(self, network: NetworkThread, *, failed: bool) -> None:
+        if self.steps < self.job.steps:
+            network.leave()
+        if failed:
+            self._ranks.detach()
+        if self._workload is not None:
+            self._workload.decline_until_end(self._local_batch)
+        self._ranks.send(Command.STOP)
+        network.join()
+        if not failed:
+            network.raise_if_failed()
 
 
 def _as_tuple(value: _T | Sequence[_T] | None) -> tuple[_T, ...]:

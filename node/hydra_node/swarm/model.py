@@ -190,14 +190,14 @@ class LoopModel:
         for (module, name), value in zip(self._places, self._buffers, strict=True):
             module.get_buffer(name).copy_(value)
 
-    def add_status(self, parts: VectorParts) -> None:
-        """Complete this member's vector for a step with its buffers' changes, learning rate and frozen parameters.
+    def add_status(self, parts: VectorParts, share: float) -> None:
+        """Complete this process's vector for a step with its buffers' changes, learning rate and frozen parameters.
 
         The buffers are then reset, since only the mean change of all members is applied. A gradient that has overflowed
-        under a GradScaler is replaced by zeros and a flag.
+        under a GradScaler is replaced by zeros and a flag. `share` is this process's fraction of its member's samples.
         """
-        parts.share[:] = 1
-        parts.learning_rate[:] = self.rule.learning_rate
+        parts.share[:] = share
+        parts.learning_rate[:] = self.rule.learning_rate * share
         parts.trainable[:] = [each.requires_grad for each in self._parameters]
         parts.frozen[:] = 1 - parts.trainable
         for (module, name), (before, part) in zip(self._places, _paired(self._buffers, parts.buffers), strict=True):
@@ -207,7 +207,7 @@ class LoopModel:
                     f"the buffer {name} of a {type(module).__name__} changed its shape",
                     remedy="register it with persistent=False",
                 )
-            part.copy_(torch.where(now == before, 0, now.float() - _finite(before).float()))
+            part.copy_(torch.where(now == before, 0, (now.float() - _finite(before).float()) * share))
         self.reset_buffers()
         if self.rule.scaler.is_enabled() and not np.isfinite(parts.gradient).all():
             parts.gradient[:] = 0

@@ -28,6 +28,7 @@ from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.swarm import update
 from hydra_node.swarm.errors import TrainingInterruptedError
 from hydra_node.swarm.model import LoopModel
+from hydra_node.swarm.ranks import Command, Ranks
 from hydra_node.system.processes import WAKE_SECONDS
 
 log = logging.getLogger(__name__)
@@ -79,6 +80,7 @@ class LoopWorkload:
     Args:
         model: The parameters and optimizers of the user's loop.
         me: This member's peer ID.
+        ranks: This member's other processes, which must repeat each change to the model.
         senders: The peer IDs of the members whose initial parameters to copy, in order of preference.
 
     Attributes:
@@ -86,12 +88,13 @@ class LoopWorkload:
             of the weights, because torch's optimizers may round differently on each machine.
     """
 
-    def __init__(self, model: LoopModel, me: str, senders: Sequence[str] = ()) -> None:
+    def __init__(self, model: LoopModel, me: str, ranks: Ranks, senders: Sequence[str] = ()) -> None:
         self.step = 0
         self.sampler_state = SamplerState()
         self.digest = b""
         self._model = model
         self._me = me
+        self._ranks = ranks
         self._senders = senders
         self._global_batch = model.job.global_batch
         self._planner = SamplePlanner(model.job.shares, self._global_batch)
@@ -175,7 +178,7 @@ class LoopWorkload:
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
         """Pass the sample `ranges` to the user's training thread, and wait for the gradient that its loop computes."""
         if self._model.is_replaying:
-            await self._defer(self._model.end_replay)
+            await self._defer(self._end_replay)
         if not ranges:
             return Contribution(self._model.layout.zeros(), 0, Telemetry(0, 0.0))
         if step == 0:
@@ -211,7 +214,10 @@ class LoopWorkload:
             return self._advance_to(committed.step + 1, blake3(self.digest + committed.record.result_digest).digest())
         # If the first member failed before broadcasting, every member keeps its own parameters.
         if sum(committed.record.samples):
+            self._ranks.send(Command.ADOPT, committed.vector)
             self._model.adopt(committed.vector)
+        elif self._ranks.count > 1:
+            self._ranks.send(Command.ADOPT, self._model.values())
         return self._advance_to(1, blake3(self._model.digest() + repr(self._model.describe_start()).encode()).digest())
 
     def _copy_state(self) -> tuple[int, memoryview]:
@@ -226,6 +232,8 @@ class LoopWorkload:
             raise InvalidStateError(f"received a state for step {saved_step}", expected=f"step {step}")
         self._consistent = False
         self._model.load_state(model_state)
+        if self._ranks.count > 1:
+            self._ranks.send(Command.LOAD, update.dump_state(self._model.state()))
         self.sampler_state = msgspec.convert(sampler_state, SamplerState)
         self._partial = partial
         return self._advance_to(step, bytes.fromhex(digest))
@@ -260,7 +268,12 @@ class LoopWorkload:
             self._partial = (samples, total) if self._missing else None
             vector = total.numpy() / np.float32(max(1, samples))
         if self._partial is None:
+            self._ranks.send(Command.APPLY, vector)
             self._model.apply(vector)
+
+    def _end_replay(self) -> None:
+        self._ranks.send(Command.CAUGHT_UP)
+        self._model.end_replay()
 
     def _advance_to(self, step: int, digest: bytes) -> bytes:
         self.step = step

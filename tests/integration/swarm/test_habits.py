@@ -2,6 +2,7 @@
 
 import copy
 import itertools
+import random
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from dataclasses import replace
@@ -20,6 +21,7 @@ from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.engine.shares import SamplePlanner
 from hydra_node.swarm import network
+from hydra_node.swarm.data import BatchSource
 from hydra_node.swarm.errors import CallOrderError, SetupMismatchError, UnsupportedLoopError
 from hydra_node.swarm.network import LocalCheckpoint
 from hydra_node.swarm.workload import LocalBatch
@@ -50,7 +52,7 @@ def global_batches(data: Any) -> list[list[Any]]:
         epoch = DataLoader(data.dataset, BATCH, collate_fn=list, drop_last=data.drop_last)
         return list(itertools.islice(itertools.cycle(epoch), STEPS))
     samples = list(data)
-    indices = Sampler(JOB.seed, len(samples)).indices
+    indices = range if isinstance(data, IterableDataset) else Sampler(JOB.seed, len(samples)).indices
     return [[samples[i % len(samples)] for i in indices(step * BATCH, (step + 1) * BATCH)] for step in range(STEPS)]
 
 
@@ -125,6 +127,7 @@ HABITS: dict[str, Callable[[], Loop]] = {
     "masked labels": lambda: Loop(data=MASKED),
     "clipping": lambda: Loop(options={"max_grad_norm": 0.05}),
     "unfreezing": lambda: Loop(loss=unfreeze),
+    "stream": lambda: Loop(data=Samples()),
     "class weights": lambda: Loop(loss=lambda m, b, _: nn.CrossEntropyLoss(torch.tensor([1.0, 5, 0.2]))(m(b[0]), b[1])),
     "collate that drops": lambda: Loop(collate=drop_some, loss=squared_error),
     "loader with workers": lambda: Loop(data=DataLoader(TensorDataset(IMAGES, LABELS), 8, num_workers=2)),
@@ -223,6 +226,15 @@ def test_a_loop_may_be_left_and_entered_again() -> None:
                 swarm.step(loop.optimizers)
     assert reported == [*range(1, STEPS + 1)]
     assert distance(loop.values(), plain.train_alone(global_batches(plain.data)), Loop().values()) < 1e-5
+
+
+def test_a_stream_shuffles_alike_on_all_members() -> None:
+    class Shuffled(IterableDataset[int]):
+        def __iter__(self) -> Iterator[int]:
+            return iter(random.sample(range(48), 48))
+
+    first, second = (next(BatchSource(Shuffled(), JOB, None, None).load([np.arange(96)]))[0] for _ in range(2))
+    assert torch.equal(first, second) and not torch.equal(first[:48], first[48:])
 
 
 def test_a_buffer_may_start_at_infinity() -> None:
@@ -368,13 +380,11 @@ def test_the_loss_check_can_be_waived_but_not_the_backward_pass() -> None:
             swarm.step(loop.optimizers)
 
 
-def test_another_optimizer_a_custom_sampler_and_a_stream_are_errors() -> None:
+def test_another_optimizer_and_a_custom_sampler_are_errors() -> None:
     weighted = DataLoader(MASKED, 4, sampler=WeightedRandomSampler([1.0] * len(MASKED), 9))
     with Swarm.join(ALONE) as swarm:
         with pytest.raises(UnsupportedLoopError, match="sampler"):
             next(swarm.batches(weighted))
-        with pytest.raises(UnsupportedLoopError, match="IterableDataset"):
-            next(swarm.batches(Samples()))
         with pytest.raises(CallOrderError, match="another optimizer"):
             for _ in swarm.batches(MASKED):
                 swarm.step(Loop().optimizers)

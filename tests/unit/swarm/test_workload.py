@@ -10,9 +10,9 @@ import pytest
 import torch
 
 from hydra_node import SwarmJob
-from hydra_node.swarm.errors import TrainingInterruptedError, UnsupportedLoopError
-from hydra_node.swarm.member import Swarm
+from hydra_node.swarm.errors import TrainingInterruptedError
 from hydra_node.swarm.model import LoopModel
+from hydra_node.swarm.ranks import Ranks
 from hydra_node.swarm.update import UpdateRule
 from hydra_node.swarm.workload import LocalBatch, LoopWorkload
 
@@ -20,7 +20,7 @@ from hydra_node.swarm.workload import LocalBatch, LoopWorkload
 async def test_interrupted_step_cannot_be_checkpointed(monkeypatch: pytest.MonkeyPatch) -> None:
     optimizer = torch.optim.SGD(torch.nn.Linear(2, 1).parameters(), lr=0.1)
     model = LoopModel.of(SwarmJob("interrupted", 1, 4), UpdateRule((optimizer,), ()), {}, ())
-    workload = LoopWorkload(model, "me")
+    workload = LoopWorkload(model, "me", Ranks())
 
     def stopped(vector: object) -> None:
         raise KeyboardInterrupt
@@ -38,12 +38,6 @@ async def test_interrupted_step_cannot_be_checkpointed(monkeypatch: pytest.Monke
     assert workload.next_local_batch() is None
     with pytest.raises(TrainingInterruptedError):
         await copying
-
-
-def test_processes_of_torchrun_are_refused_instead_of_training_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("WORLD_SIZE", "2")
-    with pytest.raises(UnsupportedLoopError, match="one member for each GPU"):
-        Swarm.join(SwarmJob("ranks", steps=1, global_batch=1))
 
 
 def test_a_local_batch_is_timed_with_one_clock(monkeypatch: pytest.MonkeyPatch) -> None:
