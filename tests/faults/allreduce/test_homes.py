@@ -95,7 +95,7 @@ async def test_four_newcomers_work_within_five_steps_although_the_links_are_satu
 
 
 async def test_training_survives_the_death_of_the_only_relay() -> None:
-    with internet(Public(), Home(), Home(), Home()) as (network, (relay, *_)):
+    with internet(Public(), Home(), Home(), Home(udp=False)) as (network, (relay, *_)):
         async with training(network, relay) as members:
             relay.stop()
             await members.train(80)  # longer than it takes to give up on a silent connection

@@ -44,6 +44,7 @@ def forwarded(network: Homes, host: int) -> int:
         pytest.param(Home(), Home(), 0.0, id="punched"),
         pytest.param(Home(), Home(), 0.2, id="punched-far-apart"),
         pytest.param(Home(rejects=True), Home(rejects=True), 0.05, id="punched-despite-rejections"),
+        pytest.param(Home(udp=False), Home(udp=False), 0.05, id="punched-without-udp"),
         pytest.param(replace(SYMMETRIC, ipv6=True), replace(SYMMETRIC, ipv6=True), 0.05, id="ipv6"),
         pytest.param(Home(ipv6=True), Home(), 0.05, id="ipv6-on-one-side"),
         pytest.param(SYMMETRIC, Home(upnp=True), 0.05, id="to-a-mapped-port"),
@@ -155,6 +156,7 @@ def test_stranger_cannot_direct_a_peer_into_its_own_network() -> None:
         (Home(upnp=True), 0, "which the router opened with UPnP"),
         (Home(), 1e6, "by hole punching"),
         (SYMMETRIC, 1e6, "through the relay"),
+        (Home(udp=False), 1e6, "UDP is blocked"),
         (Home(), 0, "not at all"),
     ],
 )
@@ -165,13 +167,6 @@ def test_doctor_says_how_a_peer_is_reached(kind: Home | Public, relay_limit: flo
     assert any(expected in finding.found for finding in findings), findings
     problems = "".join(finding.problem for finding in findings)
     assert ("forward port" in problems) == bool(problems) == (expected == "not at all")
-
-
-def test_doctor_notices_blocked_udp() -> None:
-    with internet(Public(), Home(udp=False)) as (_, (relay, patient)):
-        relay.start()
-        findings = patient.run(check_network("", [str(relay.address)]))
-    assert any("UDP is blocked" in finding.problem for finding in findings), findings
 
 
 def test_doctor_notices_double_nat() -> None:

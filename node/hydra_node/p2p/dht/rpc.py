@@ -7,6 +7,7 @@ who rents a subnet cannot surround a key or a node.
 
 import asyncio
 import logging
+import math
 import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -18,7 +19,7 @@ from kademlia.node import Node
 from kademlia.routing import KBucket
 from kademlia.routing import RoutingTable as KBucketTable
 
-from hydra_node.p2p.address import can_reach, is_unicast_ip, map_ipv4, unmap_ipv4
+from hydra_node.p2p.address import can_reach, is_public, is_unicast_ip, map_ipv4, unmap_ipv4
 from hydra_node.p2p.dht import messages
 from hydra_node.p2p.dht.messages import (
     Address,
@@ -161,6 +162,8 @@ MAX_ATTEMPTS = 3
 MAX_CACHED = 4096
 _UNPROVEN = "unproven"
 """The one subnet of all records that come without a cookie. A forger could otherwise claim a new subnet for each."""
+SILENCE_SECONDS = 60.0
+"""The seconds without a datagram from the internet after which UDP may be blocked. An idle node asks twice as often."""
 
 
 @dataclass(slots=True)
@@ -197,8 +200,16 @@ class DhtProtocol(asyncio.DatagramProtocol):
         self._limit = RateLimit()
         self.table = RoutingTable(self.node_id, self, self._loop.time)
         self.on_contact: Callable[[Contact], None] = lambda contact: None
-        self.send_over_tcp: Callable[[bytes, Address], None] | None = None
-        """On a hosted network, this sends each encoded request to the host, and UDP is not used."""
+        self.send_over_tcp: Callable[[bytes, Address, bool], None] = lambda datagram, address, is_repeat: None
+        """Sends an encoded request to an address over TCP. Its last argument tells whether this is a retransmission."""
+        self.uses_udp = True
+        """False on a hosted network, where no UDP socket is opened and all requests go to `send_over_tcp`."""
+        self._last_heard = -math.inf
+
+    @property
+    def hears_udp(self) -> bool:
+        """Whether a UDP datagram has arrived from a public IP address within the last `SILENCE_SECONDS`."""
+        return self._loop.time() - self._last_heard < SILENCE_SECONDS
 
     async def ping(self, address: Address) -> Contact | None:
         """Ask whether a DHT node listens at an IP address and port. Return that node, or None if none responds."""
@@ -253,7 +264,10 @@ class DhtProtocol(asyncio.DatagramProtocol):
             transport.max_size = messages.MAX_DATAGRAM + 1
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        self.receive(data, (unmap_ipv4(addr[0]), addr[1]))
+        address = (unmap_ipv4(addr[0]), addr[1])
+        if is_public(address[0]):
+            self._last_heard = self._loop.time()
+        self.receive(data, address)
 
     def receive(self, data: bytes, address: Address) -> None:
         """Handle a datagram that has arrived over UDP or TCP."""
@@ -289,10 +303,14 @@ class DhtProtocol(asyncio.DatagramProtocol):
             self._transport.sendto(messages.encode(message), (map_ipv4(self._bound, address[0]), address[1]))
 
     def _send_request(self, request: Request, address: Address, *, is_repeat: bool) -> None:
-        if self.send_over_tcp is None:
-            self._send(request, address)
-        elif not is_repeat:  # TCP loses nothing
-            self.send_over_tcp(messages.encode(request), address)
+        if not self.uses_udp:
+            self.send_over_tcp(messages.encode(request), address, is_repeat)
+        if self._transport is None or self._transport.is_closing():
+            return  # the timer of a retransmission can outlive the node
+        self._send(request, address)
+        # Only to public hosts, because any node can list a contact inside this node's network.
+        if not self.hears_udp and is_public(address[0]):
+            self.send_over_tcp(messages.encode(request), address, is_repeat)
 
     def _request(self, request: Request, address: Address) -> asyncio.Future[Response | None]:
         """Send a request up to MAX_ATTEMPTS times, resolving to None on timeout.

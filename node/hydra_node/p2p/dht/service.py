@@ -21,7 +21,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from hydra_node.p2p.address import is_unicast_ip, resolve_host
+from cachetools import LRUCache
+
+from hydra_node.p2p.address import Endpoint, PeerAddress, is_unicast_ip, resolve_host
 from hydra_node.p2p.dht import udp
 from hydra_node.p2p.dht.messages import Address, Contact, Response
 from hydra_node.p2p.dht.records import (
@@ -42,8 +44,9 @@ from hydra_node.p2p.errors import InvalidDhtRecordError, PeerError, PortUnavaila
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.tasks import TaskOwner, cancel_all
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.p2p.transport.manager import Transport
+from hydra_node.p2p.transport.manager import MAX_PEERS, Transport
 from hydra_node.p2p.transport.peerstore import read_state, save_state
+from hydra_node.p2p.transport.probe import probe
 from hydra_node.p2p.transport.rate_limit import THIS_MACHINE
 
 log = logging.getLogger(__name__)
@@ -347,33 +350,49 @@ MAX_TCP_REQUESTS = 64
 
 
 class DhtOverTcp:
-    """Client and server of `dht/1`, whose request and response each hold one datagram.
+    """Carries DHT requests over TCP connections where UDP cannot be used. Each message of `dht/1` holds one datagram.
 
-    A hosted network uses this instead of UDP, on which anybody could ask for the members' addresses. Its host is the
-    only node of the DHT, and holds all records.
+    Some networks block UDP. While no datagram arrives from the internet, the node repeats its requests over connections
+    to the same addresses, since every peer uses one port number for UDP and TCP. It keeps sending datagrams too, so it
+    notices when UDP works again.
+
+    A hosted network never uses UDP, on which anybody could ask for the members' addresses. Its host is the only node of
+    the DHT, and holds all records.
     """
 
     def __init__(self, dht: DhtProtocol, transport: Transport, tasks: TaskOwner) -> None:
         self._dht = dht
         self._transport = transport
         self._tasks = tasks
+        self._peers = LRUCache[Address, PeerId](MAX_PEERS)
         self._requests = asyncio.Semaphore(MAX_TCP_REQUESTS)
+        self._needed = False
 
-    def send(self, host: PeerId, datagram: bytes, address: Address) -> None:
-        """Send an encoded DHT request to the hosted network's `host` in the background.
+    def send(self, datagram: bytes, address: Address, is_repeat: bool) -> None:
+        """Send an encoded DHT request over TCP, in the background, to the peer at `address`. Under overload, it is
+        dropped.
 
-        Under overload, it is dropped.
+        Until UDP has proved to be blocked, only retransmissions (`is_repeat`) are sent, so that no connection is opened
+        to a peer that answers the first datagram.
         """
-        if not self._requests.locked():
+        if (is_repeat or self._needed) and not self._requests.locked():
+            self._tasks.start(self._request(datagram, address))
+
+    def send_to_host(self, host: PeerId, datagram: bytes, address: Address, is_repeat: bool) -> None:
+        """Send an encoded DHT request to a hosted network's `host` in the background.
+
+        It is dropped under overload, and also if it is a retransmission (`is_repeat`), since TCP loses nothing.
+        """
+        if not is_repeat and not self._requests.locked():
             self._tasks.start(self._ask_host(host, datagram, address))
 
     async def serve(self, sender: PeerId, message: Message) -> Message:
-        """Answer a DHT request that a member's peer has sent over its connection. Raises PeerError."""
+        """Answer a DHT request that the peer `sender` has sent over its connection. Raises PeerError."""
         host = self._transport.host_of(sender)
         # The host's own validator announces every file that it keeps, so it must not count as a member would.
         subnet = host if host in THIS_MACHINE else self._transport.owner_of(sender)
-        if not subnet:  # the DHT's limits apply to members, so the sender must belong to one
-            raise UnexpectedFrameError("only members may send DHT requests")
+        if not subnet:  # a relay hides it, except on a hosted network, where the DHT's limits apply to members
+            raise UnexpectedFrameError("DHT requests need a direct connection")
         return Message(self._dht.answer(message.body, subnet))
 
     async def _ask_host(self, host: PeerId, datagram: bytes, address: Address) -> None:
@@ -387,6 +406,23 @@ class DhtOverTcp:
             except PeerError as error:
                 log.debug("a DHT request to the host failed: %s", error)
                 return
+        self._dht.receive(response.body, address)
+
+    async def _request(self, datagram: bytes, address: Address) -> None:
+        try:
+            async with self._requests:
+                # A contact has only the hash of its peer ID. The DHT checks that against the signed response.
+                peer_id = self._peers.get(address) or (await probe(Endpoint(*address), None)).peer_id
+                self._peers[address] = peer_id
+                connection = await self._transport.connect(peer_id, [PeerAddress(*address, peer_id)])
+                response = await connection.request(TCP_PROTOCOL, Message(datagram), REQUEST_SECONDS)
+        except PeerError as error:
+            self._peers.pop(address, None)
+            log.debug("a DHT request over TCP failed: %s", error)
+            return
+        if not self._needed and not self._dht.hears_udp:
+            self._needed = True
+            log.warning("UDP is blocked on the way to %s; finding peers over TCP instead", Endpoint(*address))
         self._dht.receive(response.body, address)
 
 
@@ -474,14 +510,22 @@ class Dht:
         """The contacts in the routing table."""
         return self._table.contacts()
 
-    def connect_through(self, host: PeerId, transport: Transport, tasks: TaskOwner) -> None:
-        """Send all DHT requests over the connection to a hosted network's `host`, instead of UDP.
+    @property
+    def hears_udp(self) -> bool:
+        """Whether a UDP datagram has recently arrived from the internet. If not, a firewall may be blocking UDP."""
+        return self._protocol.hears_udp
 
-        Call it before `open`.
+    def fall_back_to(self, transport: Transport, tasks: TaskOwner) -> None:
+        """Send DHT requests over the TCP connections of `transport` whenever UDP is blocked or the network is hosted.
+
+        This node then also answers the peers that do the same. Call it before `open`.
         """
-        channel = DhtOverTcp(self._protocol, transport, tasks)
-        transport.handlers[TCP_PROTOCOL] = channel.serve
-        self._protocol.send_over_tcp = partial(channel.send, host)
+        fallback = DhtOverTcp(self._protocol, transport, tasks)
+        transport.handlers[TCP_PROTOCOL] = fallback.serve
+        self._protocol.send_over_tcp = fallback.send
+        if transport.admission is not None:
+            self._protocol.send_over_tcp = partial(fallback.send_to_host, transport.admission.membership.host)
+            self._protocol.uses_udp = False
 
     async def wait_first_attempt(self) -> None:
         """Wait until this node's first attempt to join the DHT has finished, successfully or not."""
@@ -570,7 +614,7 @@ class Dht:
             self._saved, self._sequence = load_state(self._state_file)
         async with contextlib.AsyncExitStack() as stack:
             try:
-                if self._protocol.send_over_tcp is None:
+                if self._protocol.uses_udp:
                     await stack.enter_async_context(udp.listen(self._protocol, host, port))
             except OSError as error:
                 raise PortUnavailableError.from_os_error(error, "UDP", host, port) from error

@@ -12,7 +12,7 @@ from typing import Self
 import msgspec
 
 from hydra_node.p2p.address import PeerAddress, is_loopback, is_name, is_public, is_routable
-from hydra_node.p2p.admission import MemberFilter, Membership
+from hydra_node.p2p.admission import Membership
 from hydra_node.p2p.dht.messages import node_id_of
 from hydra_node.p2p.dht.records import PEER_PREFIX, Record
 from hydra_node.p2p.dht.service import STATE_FILE, Dht
@@ -157,8 +157,8 @@ class PeerNode:
             stack.callback(node._peerstore.save)
             stack.push_async_callback(node.transport.close)
             tasks = await stack.enter_async_context(TaskOwner())
-            if node.admission is not None:
-                node._join_hosted_network(node.admission, tasks)
+            node.dht.fall_back_to(node.transport, tasks)
+            node._learn_members(tasks)
             await node._bind(stack, host, port)
             tasks.start(node.transport.keep_alive())
             tasks.start(node.dht.run())
@@ -327,9 +327,11 @@ class PeerNode:
             found = [address for address in found if is_routable(address.host)]
         return [each for each in found if each.peer_id == peer_id and not is_name(each.host)][:MAX_ADDRESSES]
 
-    def _join_hosted_network(self, admission: MemberFilter, tasks: TaskOwner) -> None:
-        """Use the host as the DHT. Serve the list of members if this node is the host, and otherwise follow it."""
-        self.dht.connect_through(admission.membership.host, self.transport, tasks)
+    def _learn_members(self, tasks: TaskOwner) -> None:
+        """On a hosted network, serve the list of members as its host, or else follow that list."""
+        admission = self.admission
+        if admission is None:
+            return
         if admission.membership.host == self.peer_id:
             self.handle(member_list.PROTOCOL, partial(member_list.serve, admission))
         else:

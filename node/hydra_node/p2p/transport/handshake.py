@@ -64,16 +64,16 @@ class TlsStream:
         return cls(reader, asyncio.StreamWriter(transport, protocol, reader, loop), relay)
 
     @classmethod
-    async def connect(cls, sock: socket.socket, expected: PeerId, relay: PeerId | None = None) -> Self:
+    async def connect(cls, sock: socket.socket, expected: PeerId | None, relay: PeerId | None = None) -> Self:
         """Start TLS as the client of a connected socket, and check that the server has the key of the peer `expected`.
 
-        Raises OSError, or WrongPeerError if another peer answers.
+        If `expected` is None, any peer is accepted. Raises OSError, or WrongPeerError if another peer answers.
         """
         streams = await asyncio.open_connection(sock=sock, ssl=client_context(), server_hostname="", limit=_READ_BUFFER)
         tls = cls(*streams, relay)
         try:
-            found = _owner_of(tls.certificate)
-            if found != expected:
+            found = tls.peer_id
+            if expected is not None and found != expected:
                 raise WrongPeerError(f"another peer answered: {found}", expected=expected)
         except WrongPeerError:
             tls.abort()
@@ -94,6 +94,11 @@ class TlsStream:
         """The remote IP address, or "" for a relayed connection."""
         remote = self.remote
         return remote.host if remote else ""
+
+    @property
+    def peer_id(self) -> PeerId:
+        """The ID of the peer that this client has reached. Raises WrongPeerError if its certificate is not a peer's."""
+        return _owner_of(self.certificate)
 
     @property
     def certificate(self) -> bytes:

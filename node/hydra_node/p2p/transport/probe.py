@@ -1,4 +1,4 @@
-"""Visit a peer's port without completing the handshake, to learn whether it is there and how it sees this node."""
+"""Visit a peer's port without completing the handshake, to learn who is there and how it sees this node."""
 
 import asyncio
 import contextlib
@@ -19,29 +19,34 @@ class Probe:
     """What this node has learned from a test connection to a peer's port.
 
     Attributes:
+        peer_id: The peer's authenticated ID.
         observed: This machine's address as the peer sees it.
         clock_offset: Seconds by which the peer's clock is ahead of this machine's.
     """
 
+    peer_id: PeerId
     observed: Endpoint
     clock_offset: float
 
 
-async def probe(endpoint: Endpoint, expected: PeerId) -> Probe:
+async def probe(endpoint: Endpoint, expected: PeerId | None) -> Probe:
     """Test that the peer `expected` answers at `endpoint`, and return how it sees this machine's address and clock.
 
-    The handshake is not completed, so the peer does not count this node as connected. Raises PeerUnreachableError,
-    which names the cause.
+    If `expected` is None, any peer may answer. The handshake is not completed, so the peer does not count this node as
+    connected. Raises PeerUnreachableError, which names the cause.
     """
     async with open_probe(endpoint, expected) as result:
         return result
 
 
 @contextlib.asynccontextmanager
-async def open_probe(endpoint: Endpoint, expected: PeerId, source: Endpoint | None = None) -> AsyncIterator[Probe]:
+async def open_probe(
+    endpoint: Endpoint, expected: PeerId | None, source: Endpoint | None = None
+) -> AsyncIterator[Probe]:
     """Open a test connection to the peer `expected`, yield what it reports, and stay connected until the block ends.
 
-    `source` is the local port to call from, whose public address hole punching needs. Raises PeerUnreachableError.
+    If `expected` is None, any peer may answer. `source` is the local port to call from, whose public address hole
+    punching needs. Raises PeerUnreachableError.
     """
     with contextlib.ExitStack() as stack:
         try:
@@ -55,7 +60,7 @@ async def open_probe(endpoint: Endpoint, expected: PeerId, source: Endpoint | No
             raise PeerUnreachableError(f"{endpoint}: {_explain(error)}") from error
         if challenge.observed is None or not is_unicast_ip(challenge.observed.host):
             raise PeerUnreachableError(f"{endpoint}: the peer reported an invalid address")
-        yield Probe(challenge.observed, challenge.time - time.time())
+        yield Probe(tls.peer_id, challenge.observed, challenge.time - time.time())
 
 
 def _explain(error: PeerError | OSError) -> str:

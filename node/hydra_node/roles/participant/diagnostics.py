@@ -26,7 +26,7 @@ from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.compute.exact import devices, graph, self_test
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.p2p.address import PeerAddress, is_loopback
+from hydra_node.p2p.address import PeerAddress, is_loopback, is_public
 from hydra_node.p2p.admission import Membership
 from hydra_node.p2p.dht.records import CLOCK_SKEW
 from hydra_node.p2p.errors import PeerError, PeerUnreachableError
@@ -319,6 +319,8 @@ async def _visit(entry: PeerAddress) -> PeerAddress | PeerError:
 async def _check_udp(node: PeerNode, peers: list[PeerAddress]) -> Finding:
     """Check that the peers that respond over TCP also do over UDP."""
     await node.dht.wait_first_attempt()
+    if any(is_public(address.host) for address in peers) and not node.dht.hears_udp:
+        return Finding("udp", "UDP is blocked, so this node finds peers over TCP, which is slower")
     if not node.dht.contacts:
         return Finding("udp", "", f"UDP is blocked on the way to {peers[0].endpoint}; allow it in both firewalls")
     return Finding("udp", "peers respond over UDP")
