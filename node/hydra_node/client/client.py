@@ -210,7 +210,7 @@ class Client:
         """Send tokens or gas to an address, or to another wallet of the keystore by its name.
 
         Args:
-            amount: Tokens, or an amount of the native coin such as "0.01 ETH".
+            amount: Tokens, "all" of them, an amount of the native coin such as "0.01 ETH", or "all ETH".
             to: The recipient.
         """
         account.transfer(self.session, amount, to)

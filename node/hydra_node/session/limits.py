@@ -9,7 +9,7 @@ from typing import Annotated, Self
 import psutil
 from msgspec import Meta
 
-from hydra_node.system.options import NO_FLAG, Options
+from hydra_node.system.options import NO_FLAG, Flag, Options
 
 MEMORY_SHARE = 0.75
 """The fraction of the computer's memory that a trainer may use unless its owner sets `memory_limit`.
@@ -64,11 +64,11 @@ class Limits(Options):
     """CPU threads with which a trainer computes. Default: 1, and for a volunteer half of the cores."""
     cpu_limit: Annotated[float, Meta(gt=0, le=1)] = 1.0
     """Maximum fraction of the time that a trainer computes."""
-    memory_limit: Annotated[float, Meta(gt=0, le=10**9), NO_FLAG] = field(default_factory=_default_memory_limit)
+    memory_limit: Annotated[float, Meta(gt=0, le=10**9)] = field(default_factory=_default_memory_limit)
     """Maximum memory of a trainer in MB. Default: three quarters of the computer's memory."""
-    hours: Annotated[TimeRange | None, NO_FLAG] = None
+    hours: TimeRange | None = None
     """Train only during these hours, such as 22:00-07:30."""
-    on_battery: Annotated[bool, NO_FLAG] = False
+    on_battery: Annotated[bool, Flag("--on-battery/--not-on-battery")] = False
     """Whether to train on battery power."""
     busy_limit: Annotated[float, Meta(gt=0, le=1), NO_FLAG] = 1.0
     """Pause while other programs use over this fraction of the CPU. Default: 1 (never), and for a volunteer 0.25.

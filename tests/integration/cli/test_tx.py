@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from hydra_node import Client, Config, events
-from hydra_node.chain.amounts import ETHER
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
 from tests.support.commands import PASSWORD, Command, client_of
@@ -121,8 +120,8 @@ def test_a_wallet_can_be_emptied(home: Path) -> None:
     gas = client.balance().gas_wei
     client.stake(2)
     client.unstake("all")
-    for amount in ("5", ETHER.format(gas * 995 // 1000)):
+    for amount in ("all", "all", "all ETH", "all ETH"):
         client.transfer(amount, receiver)
     assert chain.token.balance_of(receiver) == 5 * 10**18 and client.balance().unbonding_wei["trainer"] == 2 * 10**18
-    assert chain.rpc.balance_of(receiver) > 0.99 * gas and client.balance().gas_wei < 0.01 * gas
+    assert chain.rpc.balance_of(receiver) > 0.99 * gas and client.balance().gas_wei < 10**15
     assert {each.state for each in client.transactions()} == {"final"}

@@ -13,6 +13,7 @@ import psutil
 import pytest
 
 from hydra_node import Client, ComputerState, Config, HydraError, Limits, Volunteer
+from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.daemon import activity, governor, saved_password
 from hydra_node.daemon.__main__ import EnrolledDaemon
 from hydra_node.daemon.activity import Activity, TrainerState
@@ -78,6 +79,13 @@ def test_arguments_stay_and_the_rest_follows_the_settings(tmp_path: Path, volunt
     volunteer.set_limits(upload_limit=2, threads=3, cpu_limit=None)
     assert (following.read().upload_limit, following.read().threads, following.read().cpu_limit) == (2, 3, 1)
     assert (fixed.read().upload_limit, fixed.read().threads) == (2, 7)
+
+
+def test_flags_override_the_saved_limits(tmp_path: Path, volunteer: Volunteer) -> None:
+    volunteer.set_limits(memory_limit=1000, hours="09:00-10:00", on_battery=True)
+    typed = {"threads": None, "cpu_limit": None, "memory_limit": "4000", "hours": "22:00-07:30", "on_battery": False}
+    limits = limit_source(Config.load(home=tmp_path), **FlagsOf(Limits).given(typed)).read()
+    assert (limits.memory_limit, str(limits.hours), limits.on_battery) == (4000, "22:00-07:30", False)
 
 
 def test_a_job_leaves_half_of_the_disk_unless_the_owner_allows_more(tmp_path: Path, volunteer: Volunteer) -> None:

@@ -14,10 +14,13 @@ from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Lot, Trai
 from hydra_node.chain.contracts.base import require_sender
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
-from hydra_node.chain.tx.transactions import Receipt
+from hydra_node.chain.tx import fees
+from hydra_node.chain.tx.tracker import simulate
+from hydra_node.chain.tx.transactions import ContractCall, Receipt
 
 CONCURRENT_COMMITS = 16
 _CONCURRENT_ITEMS_DIVISOR = 16
+_FEE_RESERVE = 2  # times a transfer's fee, since the price may rise before it is signed, or force a replacement
 
 
 @contextmanager
@@ -62,6 +65,23 @@ def transfer(client: ChainClient, receiver: str, amount: int, key: str | None = 
         raise TokenRefusedError(
             "the transfer", "", {}, "the token moved nothing", transaction=f"0x{receipt.tx_hash.hex()}"
         )
+
+
+def gas_transfer(receiver: str, amount: int) -> ContractCall:
+    """Return the call that sends `amount` wei of the chain's native coin."""
+    return ContractCall("the transfer of gas", receiver, b"", value=amount)
+
+
+def spare_gas(client: ChainClient, receiver: str) -> int:
+    """Return the most wei of the native coin that the account can send to `receiver`, and still pay the fee."""
+    rpc = client.rpc
+    balance = rpc.balance_of(client.address)
+    price = fees.market_fees(rpc).limit
+    if balance <= _FEE_RESERVE * fees.TRANSFER_GAS * price:
+        return 0  # an endpoint may refuse to simulate for such an account
+    gas = simulate(rpc, client.address, gas_transfer(receiver, 1)) + fees.data_gas(rpc, client.address, b"")
+    fee = gas * price + fees.data_fee(rpc, b"")
+    return max(0, balance - _FEE_RESERVE * fee)
 
 
 def stake(client: ChainClient, role: Role, amount: int, key: str | None = None) -> Receipt:

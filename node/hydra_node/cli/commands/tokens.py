@@ -38,7 +38,7 @@ def unstake(
 
 
 def transfer(
-    amount: Annotated[str, typer.Argument(help='Tokens, such as 100, or gas, such as "0.01 ETH".')],
+    amount: Annotated[str, typer.Argument(help='Tokens, such as 100 or all; or gas, such as "0.01 ETH" or "all ETH".')],
     to: Annotated[str, typer.Option(help="Recipient: a local wallet name or an address.")],
     client: Client,
 ) -> None:

@@ -19,9 +19,9 @@ from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.tx.outbox import Outbox, TxState
-from hydra_node.chain.tx.sender import outbox_path
+from hydra_node.chain.tx.sender import Sender, outbox_path
 from hydra_node.chain.tx.tracker import Tracker
-from hydra_node.chain.tx.transactions import ContractCall, InsufficientFundsError, funding_remedy
+from hydra_node.chain.tx.transactions import InsufficientFundsError, funding_remedy
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy, Event, Listener, Notice, TokensMoved, Topic
 from hydra_node.protocol.jobs.registration import release_ended
@@ -173,8 +173,7 @@ def unstake(session: Session, amount: Amount, role: Role) -> int:
     """
     client = session.signer
     name = role.name.lower()
-    means_all = str(amount).lower().split() in (["all"], ["all", client.currency.symbol.lower()])
-    wanted = None if means_all else positive_amount(amount, client.currency)
+    wanted = None if _means_all(amount, client.currency) else positive_amount(amount, client.currency)
     session.report(_CHAIN)
     wei = _require_unallocated(client, role, wanted)
     with client.operation():
@@ -189,7 +188,7 @@ def unstake(session: Session, amount: Amount, role: Role) -> int:
 def transfer(session: Session, amount: Amount, to: str) -> None:
     """Send tokens, or ether if `amount` names ETH, to an address or a local wallet, once the user has agreed."""
     receiver = session.address_of(to)
-    symbol = str(amount).upper().strip().lstrip("0123456789. ")  # "ETH" for "5 eth"
+    symbol = str(amount).upper().strip().removeprefix("ALL ").lstrip("0123456789. ")  # "ETH" for "5 eth" or "all ETH"
     # A token may call itself ETH. All of its amounts are then shown so, and must mean the token here too.
     if symbol == ETHER.symbol != session.signer.currency.symbol.upper():
         _transfer_gas(session, amount, receiver)
@@ -199,14 +198,23 @@ def transfer(session: Session, amount: Amount, to: str) -> None:
 
 def _transfer_tokens(session: Session, amount: Amount, receiver: str) -> None:
     client = session.signer
-    wei = positive_amount(amount, client.currency)
+    key = None
+    if _means_all(amount, client.currency):
+        key = client.token.next_key("transfer-all")  # which first completes an interrupted run
+        _require_nothing_pending(require_sender(client.sender, "a transfer"))
+        wei = client.token.balance_of(client.address)
+        if not wei:
+            session.note(f"{client.address} has no {client.currency.symbol} left to send")
+            return
+    else:
+        wei = positive_amount(amount, client.currency)
     tokens = client.currency.format(wei, "exact")
     require_tokens(client, wei)
     warn_if_unfunded(session, receiver)
     session.confirm(f"Send {tokens} from {client.address} to {receiver}?")
     session.report(_CHAIN)
     with client.operation():
-        actions.transfer(client, receiver, wei)
+        actions.transfer(client, receiver, wei, key)
         session.report(TokensMoved(f"{tokens} sent to {receiver}", Topic.SENT, wei))
 
 
@@ -215,15 +223,43 @@ def _transfer_gas(session: Session, amount: Amount, receiver: str) -> None:
     sender = require_sender(client.sender, "a transfer")
     if session.host_key is not None:
         raise InvalidOptionError("a hosted network's gas is free, and worth nothing", remedy="send tokens instead")
-    wei = positive_amount(amount, ETHER)
-    if wei > client.rpc.balance_of(client.address) and not sender.recently_interrupted():  # as in `require_tokens`
-        raise InsufficientFundsError(client.deployment.chain_id, client.address, format_coin(wei, "exact"))
+    key = None
+    warning = ""
+    if _means_all(amount, ETHER):
+        key = sender.next_key("transfer-all-gas")  # which first completes an interrupted run
+        _require_nothing_pending(sender)
+        wei = actions.spare_gas(client, receiver)
+        if not wei:
+            session.note(f"{client.address} has no more ether than it would cost to send")
+            return
+        warning = " The wallet can then neither claim, withdraw nor send tokens."
+    else:
+        wei = positive_amount(amount, ETHER)
+        if wei > client.rpc.balance_of(client.address) and not sender.recently_interrupted():  # as in `require_tokens`
+            raise InsufficientFundsError(client.deployment.chain_id, client.address, format_coin(wei, "exact"))
     ether = format_coin(wei, "exact")
-    session.confirm(f"Send {ether} from {client.address} to {receiver}?")
+    session.confirm(f"Send {ether} from {client.address} to {receiver}?{warning}")
     session.report(_CHAIN)
     with client.operation():
-        client.send(ContractCall("the transfer of gas", receiver, b"", value=wei))
+        client.send(actions.gas_transfer(receiver, wei), key=key)
         session.report(TokensMoved(f"{ether} sent to {receiver}", Topic.GAS_SENT, wei))
+
+
+def _means_all(amount: Amount, currency: Currency) -> bool:
+    return str(amount).lower().split() in (["all"], ["all", currency.symbol.lower()])
+
+
+def _require_nothing_pending(sender: Sender) -> None:
+    """Raise HydraError if a transaction is on its way, so that "all" would count what that is about to spend.
+
+    The transfer could then not be paid for. It would stay signed, and take whatever reaches the wallet later.
+    """
+    for entry in sender.outbox.unsettled():
+        if entry.state is TxState.SENT:
+            raise HydraError(
+                f"transaction {entry.number} ({entry.call.title}) is still pending",
+                remedy=f"wait for it, or run: hydra-node tx cancel {entry.number}",
+            )
 
 
 def withdraw(session: Session, role: Role) -> int:

@@ -53,8 +53,8 @@ def test_shared_options_may_precede_the_command(line: str) -> None:
 
 
 def test_a_setting_that_is_typed_as_a_flag_is_explained() -> None:
-    refused = CliRunner().invoke(node, "stake-and-train --memory-limit 4000")
-    assert refused.exit_code == 2 and "the setting memory_limit" in refused.stderr
+    refused = CliRunner().invoke(node, "stake-and-train --disk-limit 40")
+    assert refused.exit_code == 2 and "the setting disk_limit" in refused.stderr
 
 
 def test_a_value_before_the_command_is_not_silently_replaced() -> None:
