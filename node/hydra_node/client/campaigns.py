@@ -6,6 +6,7 @@ from hydra_node.client.datasets import Dataset
 from hydra_node.client.escrow import EscrowHandle
 from hydra_node.client.submissions import Submission
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.parsing.frames import InMemoryData, to_frame
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Listener
 from hydra_node.protocol.campaigns.budget_queue import expire_overdue
@@ -16,7 +17,6 @@ from hydra_node.roles.participant.status import CampaignStatus, campaign_status
 from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns import follow, invitations
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
-from hydra_node.system.options import require_type
 
 
 class Campaign(EscrowHandle[Dataset]):
@@ -34,7 +34,7 @@ class Campaign(EscrowHandle[Dataset]):
 
     def submit(
         self,
-        data: str | Path,
+        data: str | Path | InMemoryData,
         *,
         columns: ReadOptions | None = None,
         invitation: str = "",
@@ -46,7 +46,8 @@ class Campaign(EscrowHandle[Dataset]):
         background node claims the reward; otherwise `Client.claim` does. Submitting the same data again resumes.
 
         Args:
-            data: A file or a folder, or its CID in IPFS, with items like the campaign's reference.
+            data: A file, a folder, its CID in IPFS, a DataFrame or a `datasets.Dataset`, with items like the
+                campaign's reference.
             columns: Which of its columns are which, if their names differ from the reference's.
             invitation: A link from the sponsor. An invitation of this wallet's address applies by itself.
             wait: Whether to return only once the data is scored and paid.
@@ -54,12 +55,11 @@ class Campaign(EscrowHandle[Dataset]):
         Raises:
             InvalidDataError: An item does not fit the campaign. Nothing has been paid.
         """
-        require_type("data", data, str | Path)
-        if not data:  # as a path, it would mean everything in the working directory
+        if isinstance(data, str) and not data:  # as a path, it would mean everything in the working directory
             raise InvalidOptionError("data is empty", expected="the name of a file or a folder")
         reading = columns or ReadOptions()
-        path = Path(kubo.local_copy(self._session, str(data)))
-        number = workflow.submit(self._session, self._latest, path, reading, invitation=invitation, wait=wait)
+        source = kubo.local_copy(self._session, str(data)) if isinstance(data, str | Path) else to_frame(data)
+        number = workflow.submit(self._session, self._latest, source, reading, invitation=invitation, wait=wait)
         return Submission(self._session, number)
 
     def invite(

@@ -482,7 +482,7 @@ class Client:
     def create_dataset(
         self, source: Source, *, columns: ReadOptions | None = None, license_name: str = "none"
     ) -> Dataset:
-        """Import a file, a folder, a CID or the data of a campaign as a dataset in IPFS, on which jobs can train.
+        """Import a file, a folder, a DataFrame, a Hub dataset, a CID or a campaign's data as a dataset to train on.
 
         Peers can read the dataset while the wallet's node runs.
         """

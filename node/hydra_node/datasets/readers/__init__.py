@@ -2,8 +2,8 @@
 
 Start with `table.open_table`, which makes one pass to infer the columns and another to convert the rows.
 
-1. `sources` finds the files, and the package `parsing` turns each into untyped records. `media` loads the photos and
-   recordings that their cells name, which `file_lookup` finds and `parts` cuts.
+1. `sources` finds the files, or has `hub` download them, and the package `parsing` turns each into untyped records.
+   `media` loads the photos and recordings that their cells name, which `file_lookup` finds and `parts` cuts.
 2. `profile` summarizes each column. From that and from their `column_names`, `column_roles` and `labels` infer what the
    columns mean. `bookkeeping` recognizes IDs and timestamps, and `column_checks` refuses a doubtful guess.
    `row_flags` finds rows that are marked as unfit, `pixel_scale` chooses the divisor of pixels, and `descriptions`

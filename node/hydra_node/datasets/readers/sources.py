@@ -12,9 +12,9 @@ from typing import Any
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError, no_effect_error
-from hydra_node.datasets.readers import ReadOptions, Report, column_roles
+from hydra_node.datasets.readers import ReadOptions, Report, column_roles, hub
 from hydra_node.datasets.readers import media as media_files
-from hydra_node.datasets.readers.parsing import excel, formats, records
+from hydra_node.datasets.readers.parsing import excel, formats, frames, records
 from hydra_node.datasets.readers.parsing.archives import ARCHIVES, Extractor, explain_read_errors, format_of
 from hydra_node.datasets.readers.parsing.files import File, SourceContext
 from hydra_node.datasets.readers.parsing.formats import TABLES, Records
@@ -34,7 +34,7 @@ def open_source(name: str, options: ReadOptions, scratch: Path, report: Report) 
     """Open the file, folder or archive at the path `name`, and choose which of its files hold the data.
 
     Args:
-        name: The path, as the user gave it.
+        name: The path as the user gave it, the name of a dataset on the Hugging Face Hub, or a `Frame`.
         options: The user's choices, such as the split to read.
         scratch: A temporary folder, into which archives are unpacked.
         report: Receives a line for whatever is left out.
@@ -43,20 +43,25 @@ def open_source(name: str, options: ReadOptions, scratch: Path, report: Report) 
         InvalidDataError: The path does not exist, is unreadable, or has no data in a supported format.
     """
     extractor = Extractor(scratch)
+    if isinstance(name, frames.Frame):
+        return _FrameSource(name, options, extractor, report)
     if not name:  # a script's unset variable would publish the current folder
         raise InvalidDataError("the data is ''", expected="a name")
     path = Path(name).expanduser()
+    split = options.split
+    if not os.path.lexists(path) and hub.is_dataset_name(name) and format_of(path) not in (*_KINDS, *ARCHIVES):
+        path, split = hub.download(name, split, scratch / "hub", report)
     with explain_read_errors(name):
         if not path.exists():
             raise InvalidDataError(
                 f"{path.absolute()} does not exist",
-                expected="a file, a folder or an archive",
-                remedy="check the name; download a dataset of the Hub first: hf download --repo-type dataset NAME",
+                expected="a file, a folder, an archive, or OWNER/NAME on the Hugging Face Hub",
+                remedy="check the name",
             )
         if path.is_file() and format_of(path) in ARCHIVES:
             path = extractor.extract(path)
         source = Source(name, path, options, extractor, report)
-        source.find_files(options.split)
+        source.find_files(split)
     return source
 
 
@@ -280,6 +285,22 @@ class Source:
         names = sorted(map(_shown, paths))
         if names:
             self.context.report(f"left out {len(names):,} file(s) ({reason}): {abbreviate(names, 5)}")
+
+
+class _FrameSource(Source):
+    """The records of data in memory, which counts as a table in the current directory."""
+
+    def __init__(self, frame: frames.Frame, options: ReadOptions, extractor: Extractor, report: Report) -> None:
+        super().__init__(frame.label, Path(), options, extractor, report)
+        chosen = hub.choose_splits(frame.label, options.split, [*frame.splits], report)
+        self._splits = {split: frame.splits[split] for split in chosen}
+
+    def _records(self) -> Generator[tuple[str, dict[str, Any]]]:
+        for split, table in self._splits.items():
+            name = f"{self.name}, split {split!r}" if split else self.name
+            self.context.names |= formats.class_names(table.schema)
+            with explain_read_errors(name):
+                yield from self._plain_rows(frames.read_split(table, name), Path())
 
 
 def _shown(path: Path) -> str:

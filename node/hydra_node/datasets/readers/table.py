@@ -1,6 +1,7 @@
 """Read a user's data as typed rows, in two streaming passes: one infers the columns, and one converts the rows."""
 
 import math
+import os
 import random
 import re
 import time
@@ -61,7 +62,7 @@ def open_table(
     """Open a file, folder or archive, scan all its rows once, and yield a `Table` from which to read them typed.
 
     Args:
-        source: Its path.
+        source: Its path, the name of a dataset on the Hugging Face Hub, or a `Frame` of data in memory.
         options: Overrides for what is otherwise inferred.
         report: Receives progress and a description of what was read or left out.
         publishes: Whether the rows will leave this machine. Then `options.personal_data` applies, and photos lose their
@@ -73,7 +74,7 @@ def open_table(
     """
     with filesystem.scratch_folder("hydra-data-", filesystem.folder_on_disk()) as scratch:
         # Both passes make the same observations. The cache reports each only once.
-        opened = open_source(str(source), options, scratch.resolve(), cache(report))
+        opened = open_source(os.fspath(source), options, scratch.resolve(), cache(report))
         with closing(opened):
             unused = opened.unused_option()
             if unused and publishes:

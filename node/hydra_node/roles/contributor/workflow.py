@@ -42,7 +42,7 @@ from hydra_node.system.terminal import pluralize
 def submit(
     session: Session,
     campaign: int,
-    data: Path,
+    data: str | Path,
     columns: ReadOptions,
     *,
     invitation: str,

@@ -139,20 +139,19 @@ def _row_group_bytes(metadata: Any) -> list[int]:
 def read_parquet(file: File) -> Records:
     """Yield the location and the cells of each row of a Parquet file, which is read in batches of a bounded size."""
     with pq.ParquetFile(file.path, buffer_size=_BUFFER_BYTES, pre_buffer=False) as source:
-        classes = _declared_classes(source.schema_arrow)
-        file.context.names |= {column: tuple(names.values()) for column, names in classes.items()}
+        file.context.names |= class_names(source.schema_arrow)
         size = min(256, 1 + _BUFFER_BYTES * source.metadata.num_rows // (1 + parquet_bytes(file.path)))
         # Every row of a batch may repeat a dictionary value as large as its row group.
         size = min(size, 1 + _MAX_BATCH_BYTES // (1 + max(_row_group_bytes(source.metadata), default=0)))
         limit = archives.FREE_BYTES + _MAX_PARQUET_RATIO * file.path.stat().st_size
         rows = _bounded_rows(source.iter_batches(size, use_threads=False), limit)
-        yield from _arrow_records(source.schema_arrow, rows, file.name)
+        yield from arrow_records(source.schema_arrow, rows, file.name)
 
 
-def _arrow_records(schema: Any, rows: Iterator[dict[str, Any]], source_name: str) -> Records:
+def arrow_records(schema: Any, rows: Iterator[dict[str, Any]], source_name: str) -> Records:
     """Turn the rows of an Arrow table into records, replacing Hugging Face `ClassLabel` indices with their names."""
     _require_unique(schema.names)
-    classes = _declared_classes(schema)
+    classes = declared_classes(schema)
     listed = [each.name for each in schema if _is_list_of_objects(each.type)]
     for number, row in enumerate(rows, 1):
         named = {name: _name_classes(row[name], names) for name, names in classes.items()}
@@ -173,7 +172,12 @@ def _without_nulls(value: Any) -> Any:
     return value
 
 
-def _declared_classes(schema: Any) -> dict[str, dict[int, str]]:
+def class_names(schema: Any) -> dict[str, tuple[str, ...]]:
+    """Return the class names that an Arrow schema declares, by column."""
+    return {column: tuple(names.values()) for column, names in declared_classes(schema).items()}
+
+
+def declared_classes(schema: Any) -> dict[str, dict[int, str]]:
     """Return the names by index for each column that Hugging Face's metadata calls a `ClassLabel` or a list of them."""
     info = json.loads((schema.metadata or {}).get(b"huggingface", "{}")).get("info", {})
     classes = {}

@@ -1,4 +1,4 @@
-"""Resolve the ways in which users name data: a path, a CID, `campaign:N`, or a handle of the Python API."""
+"""Resolve the ways in which users name data: a path, a CID, `campaign:N`, or an object of the Python API."""
 
 import asyncio
 import re
@@ -14,6 +14,7 @@ from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.wallet.keystore import WalletNotFoundError
 from hydra_node.datasets.importing import dataset_cid
+from hydra_node.datasets.readers.parsing.frames import InMemoryData, is_in_memory, to_frame
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.roles.participant import kubo
 from hydra_node.roles.participant.datasets import current_dataset
@@ -34,8 +35,9 @@ class DataHandle(Protocol):
         """Return the name by which the command line knows this data, such as "campaign:1" or a CID."""
 
 
-Source = str | Path | DataHandle
-"""Anything that names data: a file or folder, a CID, "campaign:N", or a `Campaign` or `Dataset` handle."""
+Source = str | Path | DataHandle | InMemoryData
+"""Anything that stands for data: a file or folder, a dataset on the Hugging Face Hub, a CID, "campaign:N", a `Campaign`
+or `Dataset` handle, a DataFrame or a `datasets.Dataset`."""
 
 SCORES_PATIENCE_SECONDS = 120.0
 """How long a host's owner waits for a closed campaign's final scores, before the earlier checks stand in for them."""
@@ -43,12 +45,12 @@ _CAMPAIGN = "campaign:"
 
 
 def check_source(option: str, source: object) -> None:
-    """Raise InvalidOptionError unless `source`, the value of `option`, is a string, a path or a data handle."""
-    if not isinstance(source, str | PathLike | DataHandle):
+    """Raise InvalidOptionError unless `source`, the value of `option`, is a `Source`."""
+    if not (isinstance(source, str | PathLike | DataHandle) or is_in_memory(source)):
         raise InvalidOptionError(
             f"{option} is of type {type(source).__name__}",
-            expected="str or Path, or a Campaign or Dataset handle",
-            remedy="save the rows as a file, as with .to_parquet(); arrays need your own module as a job's model",
+            expected="str or Path, a DataFrame, a datasets.Dataset, or a Campaign or Dataset handle",
+            remedy="put the rows in a DataFrame; arrays and torch datasets need your own module as a job's model",
         )
 
 
@@ -59,7 +61,15 @@ def as_list(data: object) -> list[Any]:
 
 def look_up_all(session: Session, data: object) -> dict[str, str]:
     """Turn one or several data sources into paths or CIDs, and return them by the names that the user gave."""
-    return {_name_of(source): fetch(session, source) for source in as_list(data)}
+    sources = as_list(data)
+    found: dict[str, str] = {}
+    for position, source in enumerate(sources):
+        if is_in_memory(source):
+            frame = to_frame(source, position if len(sources) > 1 else None)
+            found[frame.label] = frame
+        else:
+            found[_name_of(source)] = fetch(session, source)
+    return found
 
 
 def resolve(session: Session, source: Source) -> str:
@@ -151,12 +161,16 @@ async def _await_end(client: ChainClient, number: int, seconds: float) -> None:
 
 
 def _name_of(source: Source) -> str:
-    return source.as_source() if isinstance(source, DataHandle) else str(source)
+    if is_in_memory(source):
+        return to_frame(source)
+    if isinstance(source, DataHandle):
+        return source.as_source()
+    return source if isinstance(source, str) else str(source)  # `str` would reduce a `Frame` to its name
 
 
 def _campaign_number(source: Source) -> int | None:
     """Return the N of `campaign:N`, or None for any other name. Raises InvalidOptionError."""
-    name = _name_of(source)
+    name = "" if is_in_memory(source) else _name_of(source)
     if not name.startswith(_CAMPAIGN):
         return None
     digits = name.removeprefix(_CAMPAIGN)

@@ -40,10 +40,10 @@ class CampaignRequest(Options):
     details: bool = False
     """List all sentences that are left out or doubted, and not only the first of each kind."""
     reference: Annotated["Source", COMMON] = ""
-    """Clean examples, which define an item and become public. A file, folder, CID or campaign:N with at
+    """Clean examples, which define an item and become public. A file, folder, Hub dataset, CID or campaign:N with at
     least 22 distinct items, and better 120 or more. With prompts, one is enough, and with `hours` none is needed.
 
-    It may also be a `Campaign` or a `Dataset`.
+    It may also be a DataFrame, a `datasets.Dataset`, a `Campaign` or a `Dataset`.
     """
     hours: Annotated[float | None, Meta(gt=0, le=1000), COMMON] = None
     """Hours of speech to collect, from people who read the `prompts` aloud."""
@@ -88,7 +88,8 @@ class CampaignRequest(Options):
     """Repeating a request resumes its campaign. To escrow a second reward, give a new name here."""
 
     def _validate(self) -> None:
-        from hydra_node.roles.sponsor.campaigns.data_sources import check_source  # --help should not wait for pyarrow
+        from hydra_node.datasets.readers.parsing import frames  # --help should not wait for pyarrow
+        from hydra_node.roles.sponsor.campaigns.data_sources import check_source
 
         for code in self.languages:
             if not re.fullmatch("[a-z]{2,3}", code):
@@ -96,8 +97,11 @@ class CampaignRequest(Options):
                     f"invalid --language {code!r}",
                     expected="two or three letters, as in en or sw",
                 )
-        check_source("reference", self.reference)
-        check_source("prompts", self.prompts)
+        for name in ("reference", "prompts"):
+            source = getattr(self, name)
+            check_source(name, source)
+            if frames.is_in_memory(source):  # a DataFrame has no truth value
+                object.__setattr__(self, name, frames.to_frame(source))
         if self.hours and not self.prompts:
             raise InvalidOptionError("--hours needs sentences to read", remedy="pass a file of them as --prompts")
         if not (self.reference or self.hours):

@@ -61,11 +61,12 @@ class JobRequest(Options):
     parameters that do not require grad stay frozen. Seed its initialization, or a repeated request opens a second job.
     """
     data: Annotated["Source | Sequence[Source] | Data", Flag(common=True, repeatable=True)]
-    """File, folder, CID or campaign:N. Several are combined. Beside recordings, a .txt file is a written text.
+    """File, folder, Hub dataset, CID or campaign:N. Several are combined. Beside recordings, a .txt file is a
+    written text.
 
-    It may also be a `Campaign` or a `Dataset`. For a module, it is instead a mapping of arrays with one row per sample,
-    or a map-style `torch.utils.data.Dataset` of mappings or tuples. Each item is read once, so random augmentation
-    is frozen.
+    It may also be a DataFrame, a `datasets.Dataset`, a `Campaign` or a `Dataset`. For a module, it is instead a mapping
+    of arrays with one row per sample, or a map-style `torch.utils.data.Dataset` of mappings or tuples. Each item is
+    read once, so random augmentation is frozen.
     """
     test: Annotated["Source | None", COMMON] = None
     """Private test set on which to evaluate the model.
