@@ -5,7 +5,8 @@ has the original module, so only the sponsor can check that. `compute.fidelity.c
 """
 
 import math
-from collections.abc import Mapping
+import statistics
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import chain, zip_longest
 from typing import NamedTuple
@@ -31,6 +32,7 @@ from hydra_node.models.recipe import ModuleRecipe, Task, TransformersRecipe
 from hydra_node.system.allocator import release_freed_memory
 
 LARGE_DISTANCE = 0.1
+MIN_PARTS_OF_MEDIAN = 3
 CANDIDATES = 512  # the first samples of the job, among which the batch is chosen
 CANDIDATE_BYTES = 32 << 20
 ENOUGH_SAMPLES = 32
@@ -49,6 +51,7 @@ class GradientCheck(NamedTuple):
 
     Attributes:
         distance: The L2 distance between the two gradients at the initial weights, relative to the norm of PyTorch's.
+            If that is large, it is instead the median of the distances for single micro-batches.
         samples: The size of the compared batch.
         micro_batches: The number of micro-batches into which trainers divide that batch.
         frozen_batch_norms: The number of batch normalization layers. Training does not update their statistics.
@@ -112,6 +115,8 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
     trainable = program.unflatten(program.read_parameters(), "state/")
     with compare_with_torch(drafted.module, drafted.loss, graphs) as comparison:
         distance = comparison.distance(exact, parts)
+        if distance > LARGE_DISTANCE and len(parts) >= MIN_PARTS_OF_MEDIAN:
+            distance = _median_distance(comparison, program, micro_batches, parts)
         if isinstance(drafted.recipe, ModuleRecipe):
             _look_for_rare_faults(comparison, drafted, program, train)
         if isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.task is Task.CAUSAL_LM:
@@ -125,6 +130,19 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
             remedy="check that the loss is differentiable, and check the labels and the initial weights",
         )
     return GradientCheck(distance, len(samples), len(micro_batches), batch_norms, reads_padding)
+
+
+def _median_distance(
+    comparison: Comparison, program: Program, batches: Sequence[MicroBatch], parts: Sequence[WeightedBatch]
+) -> float:
+    """Return how far rounding moves the gradient of a typical micro-batch.
+
+    A rare sample lies on a ridge of the loss, where a change of its input that nobody could perceive turns its gradient
+    as far in float32. Such a sample says nothing about rounding, but would dominate the distance of a small batch.
+    """
+    model = FlatModel.of(program, threads=torch.get_num_threads())
+    gradients = (program.unflatten(model.micro_gradient(each).vector, "gradient/") for each in batches)
+    return statistics.median(comparison.distance(exact, [part]) for exact, part in zip(gradients, parts, strict=True))
 
 
 def _measure_rounding(drafted: Draft, program: Program, train: SampleSource) -> GradientCheck:

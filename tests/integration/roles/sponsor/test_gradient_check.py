@@ -320,3 +320,14 @@ def test_pretrained_models_that_are_sensitive_to_rounding_are_accepted(ipfs):
     require_model(resnet)
     assert check_transformer(ipfs, pythia, "text").distance > 0.02
     assert check_transformer(ipfs, resnet, "image", image_size=64).frozen_batch_norms == 53
+
+
+@pytest.mark.parametrize(("steep_rows", "warns"), [(2, False), (24, True)])
+def test_only_what_rounding_does_to_most_samples_is_worth_a_warning(check, steep_rows, warns):
+    def on_a_ridge(module, batch):
+        first, second = module(batch["x"])[:, :2].unbind(1)
+        # The two inputs differ by less than a product's rounding, and only some rows depend on that difference.
+        return (first + batch["y"] * 3000 * (second - module(batch["x"] * (1 + 1e-4 * batch["x"]))[:, 1])).square()
+
+    data = {"x": torch.randn(24, 6), "y": (torch.arange(24) < steep_rows).float()}
+    assert bool(check(network(), on_a_ridge, data, micro_batch=1, validation_split=0).warnings()) == warns
