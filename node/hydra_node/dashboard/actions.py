@@ -23,6 +23,7 @@ from hydra_node.client.client import Client
 from hydra_node.dashboard.collections import own_collections
 from hydra_node.dashboard.copies import selection_digest, withdrawal_mark
 from hydra_node.dashboard.view import ChainView
+from hydra_node.datasets import audio
 from hydra_node.datasets.columns import LabelKind
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import PersonalDataChoice, ReadOptions
@@ -107,13 +108,15 @@ class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknow
 
 
 class _Columns(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """The `ReadOptions` that the dashboard's forms offer. `drop` and `use` list column names, separated by commas."""
+    """The `ReadOptions` that the dashboard's forms offer. `drop`, `use` and `tier` list names, separated by commas."""
 
     label: str = ""
     label_kind: LabelKind | None = None
     text: str = ""
     prompt: str = ""
     completion: str = ""
+    tier: str = ""
+    keep_marks: bool = False
     sheet: str = ""
     encoding: str = ""
     drop: str = ""
@@ -124,7 +127,7 @@ class _Columns(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
 
     def to_options(self) -> ReadOptions:
         fields = msgspec.structs.asdict(self)
-        for name in ("drop", "use"):
+        for name in ("drop", "use", "tier"):
             fields[name] = tuple(each.strip() for each in fields[name].split(",") if each.strip())
         return ReadOptions(**fields)
 
@@ -195,7 +198,7 @@ class PlanJob(PageAction, tag="plan"):
 
     def known_names(self, folder: Path) -> dict[str, str]:
         datasets = {cid: f"collection {number}" for number, cid in self._snapshots(folder).items()}
-        return super().known_names(folder) | datasets
+        return super().known_names(folder) | datasets | {str(folder / FILES / "data"): "the upload"}
 
     def _snapshot_file(self, folder: Path) -> Path:
         return folder / f"datasets-{self.request_id}.json"
@@ -213,6 +216,8 @@ class PlanJob(PageAction, tag="plan"):
 
     def _request(self, client: Client, folder: Path, model: str, training: TrainingOptions) -> JobRequest:
         files = sorted(map(str, (folder / FILES / "data").glob("*")))
+        if any(each.lower().endswith(audio.SUFFIXES) for each in files):
+            files = [str(folder / FILES / "data")]  # recordings are data only together with their transcripts
         if not (files or self.campaigns):
             raise HydraError("choose a collection or a file first")
         # An open campaign grows. With its later items, a job would differ from its plan, and from a repetition.

@@ -9,6 +9,7 @@ A dataset is a sequence of rows. A `Row` is a dict of values, which the typed `c
 
 `lineage` tracks who gave each row and on what terms. `combining` joins datasets, `splitting` chooses the held-out rows,
 and `exporting` writes files for other tools. `row_keys` recognizes equal rows, and `features` encodes rows for the
-built-in networks. `audio`, `images` and `unicode` handle the three kinds of untrusted content. `dates` reads
-dates, and `spelling` tells whether two names are one class; an export holds copies of both.
+built-in networks. `audio`, `images` and `unicode` handle the three kinds of untrusted content, and `annotations` parses
+the files of ELAN, Praat and the like. `dates` reads dates, and `spelling` tells whether two names are one class;
+an export holds copies of both.
 """

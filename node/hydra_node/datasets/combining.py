@@ -32,6 +32,7 @@ class _Part:
         columns: Its own version of each column that training uses.
         kept: Its further columns that are stored too.
         pseudonyms: Replaces the names of speakers that a dataset of an earlier release has.
+        renamed: The names under which some of the `kept` columns are stored.
     """
 
     name: str
@@ -39,6 +40,12 @@ class _Part:
     columns: Sequence[Column]
     kept: Sequence[Column]
     pseudonyms: Pseudonyms | None
+    renamed: Mapping[str, str]
+
+    @property
+    def kept_names(self) -> list[str]:
+        """The names of the `kept` columns in the combined dataset."""
+        return [self.renamed.get(column.name, column.name) for column in self.kept]
 
     def rows(self, combined: Sequence[Column], speaker_column: str = "") -> Iterator[Row]:
         """Yield this source's rows, with the column names and class indices of the `combined` dataset.
@@ -50,7 +57,8 @@ class _Part:
         origins = self.data.lineage.row_origins()
         for row, contributor, origin in zip(self.data, self.data.contributors(), origins, strict=False):
             used = {new.name: _renumbered(own, numbers, row[own.name]) for own, new, numbers in matches}
-            kept = {column.name: values.name_of(column, row[column.name]) for column in self.kept}
+            cells = (values.name_of(column, row[column.name]) for column in self.kept)
+            kept = dict(zip(self.kept_names, cells, strict=True))
             if speaker_column and contributor:
                 for name in {speaker_column, *audio.speaker_columns(kept)}:
                     kept[name] = pseudonym(origin.network if origin else "", kept.get(name) or contributor)
@@ -85,19 +93,25 @@ def combine(
     wanted = next(iter(sources.values())).used_columns()
     further = set(keep).difference(column.name for column in wanted)
     parts = []
+    common = ""  # the name of the column of speakers, which each source may call differently
     for name, data in sources.items():
         matched = _match(name, data.used_columns(), wanted, report)
         unmatched = further.difference(column.name for column in matched)
         kept = [column for column in data.columns if column.name in unmatched and column.kind in values.SINGLE_KINDS]
-        parts.append(_Part(name, data, matched, kept, pseudonyms))
-    gaps = {column.name: None for part in parts for column in part.kept}
+        speakers = audio.speaker_columns(column.name for column in kept)
+        common = common or next(iter(speakers), "")
+        renamed = {speakers[0]: common} if speakers and common not in speakers else {}
+        if renamed:
+            report(f"{name}: using column {speakers[0]!r} as {common!r}")
+        parts.append(_Part(name, data, matched, kept, pseudonyms, renamed))
+    gaps = {name: None for part in parts for name in part.kept_names}
     columns = [_merge(versions) for versions in zip(*(part.columns for part in parts), strict=True)]
     # Of a row that a file shares with a campaign's reference, only the file's copy has the kept columns.
     parts.sort(key=lambda part: -len(part.kept))
     selections = list(_select_new_rows(parts, columns))
     for part, is_new in zip(parts, selections, strict=True):
         report(_describe(part, sum(is_new), wanted))
-        if absent := sorted(gaps.keys() - {column.name for column in part.kept}):
+        if absent := sorted(gaps.keys() - {*part.kept_names, audio.RECORDING_COLUMN}):
             report(f"{part.name}: its rows have no value for {abbreviate(absent)}")
     # Without their speakers, the recordings of two campaigns could no longer be tested on new voices.
     speaker_column = ""

@@ -85,9 +85,8 @@ def _keeping_roles(columns: Sequence[Column], options: ReadOptions) -> ReadOptio
         named = {}
     scale = next((each.scale for each in inputs if each.kind == "array" and each.scale != 1), None)
     cells = [each.name for each in inputs if named and each.kind in ("number", "category")]
-    return replace(
-        options, scale=options.scale or scale, use=(*options.use, *cells), parts="", keep_silent=True, **named
-    )
+    named |= {"parts": "", "keep_silent": True, "keep_marks": True}
+    return replace(options, scale=options.scale or scale, use=(*options.use, *cells), **named)
 
 
 def create(

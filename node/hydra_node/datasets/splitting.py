@@ -6,7 +6,8 @@ key lies in the lowest tenth of all possible keys. Neither the other rows, the m
 rows with the same input always land on the same side.
 
 A speech recognizer must work for new voices and new sentences. `_split_speech` therefore applies the same rule to
-speakers and to transcripts, instead of to recordings.
+speakers and to transcripts, instead of to clips. The parts of one long recording share a room, a microphone and a
+topic, so with too few speakers, whole recordings are held out instead.
 
 If several people read each sentence, that wastes a fifth of the recordings, which have a held-out voice or a held-out
 sentence, but not both. A campaign avoids this by giving the *test sentences*, which `is_test_sentence` names, only to
@@ -24,7 +25,7 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from hydra_node.datasets import sharded
-from hydra_node.datasets.audio import speaker_columns
+from hydra_node.datasets.audio import RECORDING_COLUMN, speaker_columns
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms, fold
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
@@ -36,7 +37,7 @@ DEFAULT_SHARE = 0.1
 MIN_SPEAKERS = 5
 """The fewest speakers that a speech dataset needs for whole speakers to be held out for validation.
 
-With fewer, holding one out would take too large a part of the voices from training.
+With fewer, holding one out would take too large a part of the voices from training. The same holds for recordings.
 """
 MIN_SENTENCES = 30
 """The number of different transcripts below which speech data with many repetitions counts as a fixed vocabulary.
@@ -44,6 +45,7 @@ MIN_SENTENCES = 30
 Examples are digits or commands. The model must learn all of those, so no sentence is held out for validation.
 """
 _EXCESS_SHARE = 0.25  # by which the held-out rows may exceed their intended share, since copies come as a whole
+_MIN_HELD_OUT = 0.25  # of the intended rows. The hash may choose only a recording of a few words.
 _CHANCE_DEVIATIONS = 3.5  # which one honest dataset in thousands exceeds
 _MIN_TEST_CLIPS = 4  # fewer test sentences may have come to a speaker by chance
 _GREETING_CHARACTERS = 12
@@ -86,8 +88,8 @@ def split_dataset(data: sharded.DatasetReader, share: float | None, pseudonyms: 
         InvalidDataError: A `share` is given, but all rows have the same input.
     """
     if data.has_recordings:
-        clips, sentences, names = _read_speech(data, pseudonyms)
-        return replace(_split_speech(clips, sentences, _speaker_keys(names), share), speaker_names=names)
+        clips, sentences, sources, names = _read_speech(data, pseudonyms)
+        return replace(_split_speech(clips, sentences, _speaker_keys(names), share, sources), speaker_names=names)
     inputs = [column for column in data.columns if column.role in ("input", "prompt")]
     # A pretrained model reads only the texts or photos, so rows that differ in nothing else are copies to it.
     media = [column for column in inputs if column.kind in ("text", "messages", "image")]
@@ -105,7 +107,7 @@ def split_for_publishing(data: sharded.DatasetReader, pseudonyms: Pseudonyms | N
         A split whose `validation` rows are the test split. Some rows may be in neither part. If no such split exists,
         as with one speaker, all rows are for training.
     """
-    clips, sentences, names = _read_speech(data, pseudonyms)
+    clips, sentences, _, names = _read_speech(data, pseudonyms)
     speakers = _speaker_keys(names)
     can_differ = len(np.unique(speakers)) > 1 and len(np.unique(sentences)) > 1
     split = _split_voices(clips, sentences, speakers, DEFAULT_SHARE) if can_differ else None
@@ -206,8 +208,14 @@ def _hold_out_by_count(keys: Keys, wanted: int, *, is_required: bool) -> NDArray
     return np.isin(keys, np.array(chosen, np.uint64))
 
 
-def _split_speech(clips: Keys, sentences: Keys, speakers: Keys, share: float | None) -> Split:
-    """Hold out other speakers if there are enough, and other sentences unless those are a closed set."""
+def _split_speech(
+    clips: Keys, sentences: Keys, speakers: Keys, share: float | None, sources: Keys | None = None
+) -> Split:
+    """Hold out other speakers or else other recordings if there are enough, and other sentences unless those are a
+    closed set.
+
+    `sources` has the key of the long recording that each clip is a part of, or 0 for a clip that stands alone.
+    """
     is_closed_set = len(np.unique(sentences)) < min(MIN_SENTENCES, len(sentences) / 2)
     by_text = split_by_keys(clips if is_closed_set else sentences, share)
     caveats = ["the few different sentences were also trained on"] * is_closed_set
@@ -217,8 +225,19 @@ def _split_speech(clips: Keys, sentences: Keys, speakers: Keys, share: float | N
         if by_voice:
             return replace(by_voice, caveat="; ".join(filter(None, [*caveats, by_voice.caveat])))
 
-    caveats += ["the held-out speakers were also trained on, so new voices will do worse", by_text.caveat]
-    return replace(by_text, caveat="; ".join(filter(None, caveats)))
+    caveats.append("the held-out speakers were also trained on, so new voices will do worse")
+    split = by_text
+    if sources is not None and sources.any():
+        if np.count_nonzero(np.unique(sources)) >= MIN_SPEAKERS:
+            recordings = np.where(sources > 0, sources, by_text.keys)
+            by_recording = _split_voices(clips, None if is_closed_set else sentences, recordings, share)
+            if by_recording and len(by_recording.validation) >= _MIN_HELD_OUT * len(by_text.validation):
+                split = by_recording
+        if np.intersect1d(sources[split.validation], sources[split.training]).any():
+            caveats.append(
+                "the held-out parts come from recordings that were also trained on, so new ones will do worse"
+            )
+    return replace(split, caveat="; ".join(filter(None, [*caveats, split.caveat])), speakers=0)
 
 
 def _split_voices(clips: Keys, sentences: Keys | None, speakers: Keys, share: float | None) -> Split | None:
@@ -259,20 +278,25 @@ def _find_test_voices(sentences: Keys, speakers: Keys, is_reserved: NDArray[np.b
     return is_test_voice if is_planned else np.zeros_like(is_test_voice)
 
 
-def _read_speech(data: sharded.DatasetReader, pseudonyms: Pseudonyms | None) -> tuple[Keys, Keys, list[str]]:
-    """Return the keys of each row's recording and sentence, and its speaker's name. Unknown speakers count as one."""
+def _read_speech(data: sharded.DatasetReader, pseudonyms: Pseudonyms | None) -> tuple[Keys, Keys, Keys, list[str]]:
+    """Return the keys of each row's clip, its sentence and the recording that it is a part of, and its speaker's name.
+
+    Unknown speakers count as one. A clip that is no part of a longer recording has the key 0 for that.
+    """
     recordings = with_role(data.columns, "input")
     transcripts = with_role(data.columns, "completion")
-    named = [column for column in data.columns if column.name in speaker_columns(each.name for each in data.columns)]
+    by_name = {column.name: column for column in data.columns}
+    named = [by_name[name] for name in speaker_columns(by_name)]
     keys = []
     names = []
     for row, contributor in zip(data, data.contributors(), strict=False):
         speaker = name_of(named[0], row[named[0].name]) if named else ""
         texts = [str(row[column.name] or "") for column in transcripts]
-        keys.append((_input_key(recordings, row), _sentence_key(texts)))
+        source = name_of(by_name[RECORDING_COLUMN], row[RECORDING_COLUMN]) if RECORDING_COLUMN in by_name else ""
+        keys.append((_input_key(recordings, row), _sentence_key(texts), _hash(fold(source)) if source else 0))
         names.append((pseudonyms.reveal(speaker) if pseudonyms else speaker) or contributor)
-    clips, sentences = np.array(keys, np.uint64).T
-    return clips, sentences, names
+    clips, sentences, sources = np.array(keys, np.uint64).T
+    return clips, sentences, sources, names
 
 
 def _sentence_key(texts: Sequence[str]) -> int:

@@ -149,7 +149,7 @@ def test_comments_below_a_table_are_left_out(tmp_path, below):
 
 def test_elans_export_is_not_read_as_running_text(tmp_path):
     table = write_files(tmp_path, {"story.txt": "Begin Time - ss.msec\tEnd Time - ss.msec\tdefault\n0.1\t0.9\tsix\n"})
-    with pytest.raises(InvalidDataError, match="add a column file_name"):
+    with pytest.raises(InvalidDataError, match="whose recording is not in the folder"):
         create(table)
 
 

@@ -6,6 +6,7 @@ import json
 import tracemalloc
 from unittest.mock import Mock
 
+import av
 import numpy as np
 import pytest
 
@@ -216,8 +217,8 @@ def test_each_recording_is_decoded_once_and_none_is_kept_in_memory(tmp_path, mon
     clip = recording(tone(seconds=2))
     write_files(tmp_path, speech(60) | {f"{n}.wav": clip for n in range(60)})
     audio.decode(clip)
-    decode = Mock(wraps=audio.decode)
-    monkeypatch.setattr(audio, "decode", decode)
+    decode = Mock(wraps=av.open)
+    monkeypatch.setattr(av, "open", decode)
     tracemalloc.start()
     try:
         with open_table(tmp_path, ReadOptions(), print) as source:

@@ -64,6 +64,25 @@ def test_a_part_of_a_video_is_read():
     assert (pitch(clip), len(clip)) == (300, audio.SAMPLE_RATE)
 
 
+@pytest.mark.parametrize("options", [{}, {"output_ts_offset": "600"}])
+def test_the_parts_of_a_camcorders_file_are_read_at_their_times(tmp_path, options):
+    with av.open(tmp_path / "00001.MTS", "w", format="mpegts", options={"mpegts_m2ts_mode": "1", **options}) as output:
+        screen = output.add_stream("mpeg2video", rate=25, width=32, height=32)
+        track = output.add_stream("ac3", rate=RATE, layout="stereo")
+        for second in range(12):
+            for _ in range(25):
+                output.mux(screen.encode(av.VideoFrame.from_ndarray(np.zeros((32, 32, 3), np.uint8))))
+            frame = av.AudioFrame.from_ndarray(tone(200 + 50 * second, 1, RATE)[None], format="s16", layout="mono")
+            frame.sample_rate, frame.pts = RATE, second * RATE
+            output.mux(track.encode(frame))
+        output.mux([*screen.encode(None), *track.encode(None)])
+    seconds = [0, 9, 2, 4, 11]
+    rows = "".join(f"00001.MTS,{each + 0.1},{each + 0.9},word\n" for each in seconds)
+    (tmp_path / "metadata.csv").write_text(f"file_name,start,end,text\n{rows}")
+    clips = [row["audio"] for row in create(tmp_path)[0]]
+    assert [(pitch(clip[:1600]), pitch(clip[-1600:])) for clip in clips] == [(200 + 50 * each,) * 2 for each in seconds]
+
+
 def test_a_spatial_track_is_passed_over():
     spatial = video(sounds=[("pcm_s16le", "quad"), ("aac", "stereo")])
     assert b"lpcm" in spatial

@@ -9,14 +9,25 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.session.config import read_setting
 
 NumberArgument = Annotated[int, typer.Argument(min=1, help="ID of the job or campaign.")]
-FORMATS = "CSV, Excel, JSONL, Parquet, text, .npz, or a folder or archive of these or of images"
+FORMATS = "CSV, Excel, JSONL, Parquet, text, .npz, or a folder or archive of these, of images or of recordings"
 
 NameOption = Annotated[str, typer.Option(help="What the host of the link calls you. Default: your user name.")]
 GroupByOption = Annotated[
     list[str], typer.Option(metavar="COLUMN", help="Column of the test set that defines groups. Repeatable.")
 ]
 
-COLUMN_MAPPING = ("label", "text", "image", "parts", "split", "sheet", "encoding", "skip_unlabeled", "skip_unusable")
+COLUMN_MAPPING = (
+    "label",
+    "text",
+    "image",
+    "parts",
+    "tier",
+    "split",
+    "sheet",
+    "encoding",
+    "skip_unlabeled",
+    "skip_unusable",
+)
 """The fields of `ReadOptions` that say how to find rows and columns in a data file, such as which column is the label.
 
 Commands offer just these as flags when a campaign or a trained model already defines what the data must look like.

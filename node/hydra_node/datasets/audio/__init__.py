@@ -9,6 +9,7 @@ import io
 import math
 import wave
 from collections.abc import Iterable, Iterator
+from contextlib import closing
 from itertools import takewhile
 from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 
@@ -32,12 +33,15 @@ FULL_SCALE = 32_768
 """The largest magnitude of an int16 audio sample. Dividing by it gives a waveform between -1 and 1."""
 SUFFIXES = (".wav", ".flac", ".mp3", ".ogg", ".oga", ".opus", ".webm", ".weba", ".m4a", ".mp4", ".aac", ".amr", ".awb",
             ".3gp", ".3gpp", ".3ga", ".aif", ".aiff", ".caf", ".wma", ".au", ".gsm", ".spx", ".sph",
-            ".mov", ".m4v", ".3g2", ".mkv", ".mka")  # fmt: skip
+            ".mov", ".m4v", ".3g2", ".mkv", ".mka", ".mts", ".m2ts", ".mpg", ".mpeg", ".avi", ".wmv")  # fmt: skip
 """The file endings that count as audio, including those of videos.
 
 Some cannot be decoded, but a table that names such files is still speech data.
 """
 _SPEAKER_COLUMNS = ("speaker", "speaker_id", "client_id")
+_PARTICIPANT_COLUMNS = ("participant", "participant_id")  # ELAN's name. In an experiment, it may also mean a listener.
+RECORDING_COLUMN = "source_recording"
+"""The column that Hydra adds to parts of longer recordings. Its value is equal for the parts of one recording."""
 VOICE_WARNING = (
     "a voice identifies its speaker, even without a name, and can be imitated from recordings; "
     "publish only speakers who agree to that"
@@ -47,19 +51,22 @@ _COPY_AGAIN = "copy or download the whole file again"
 
 Clip = NDArray[np.int16]
 
-FORMATS = "WAV, FLAC, MP3, Ogg, WebM, MP4, MOV or AMR audio"
+FORMATS = "WAV, FLAC, MP3, Ogg, WebM, MP4, MOV, AVCHD or AMR audio"
 _RATES = range(4_000, 192_001)
 _MAX_CHANNELS = 8
 _SILENT_RANGE = 64  # 60 dB below full scale
 _LEAD_SECONDS = 0.5  # decoded before a part, since a lossy codec needs earlier frames
+_TRANSPORT_LEAD_SECONDS = 3
+_CLOCK_SECONDS = 2**33 / 90_000  # after which the clock of AVCHD wraps, as it does for an encoder's delay before 0
 _MICROSECONDS = 1_000_000
 _MAX_PACKETS = 50_000  # the longest clip has 12,000 of Opus's shortest packets
 _CODECS = ("pcm_u8", "pcm_s16le", "pcm_s24le", "pcm_s32le", "pcm_f32le", "pcm_f64le", "pcm_alaw", "pcm_mulaw",
-           "pcm_s16be", "pcm_s24be", "flac", "alac", "mp3float", "opus", "vorbis", "aac", "amrnb", "amrwb")  # fmt: skip
+           "pcm_s16be", "pcm_s24be", "flac", "alac", "mp3float", "opus", "vorbis", "aac", "amrnb", "amrwb",
+           "ac3", "pcm_bluray")  # fmt: skip
 # FFmpeg goes by a file's content, not its name. Without these lists, a "clip.wav" could be a playlist that names
 # private files or URLs, whose sound would then be published, or could reach any of hundreds of rarely used decoders.
 _RESTRICTIONS = {
-    "format_whitelist": "wav,flac,mp3,ogg,webm,mp4,aac,amr",
+    "format_whitelist": "wav,flac,mp3,ogg,webm,mp4,aac,amr,mpegts",
     "codec_whitelist": ",".join(_CODECS),
     "protocol_whitelist": "none",
     "max_streams": "32",  # an iPhone writes up to seven tracks of metadata into a video
@@ -73,7 +80,6 @@ class Excerpt(NamedTuple):
     end: float
 
 
-@extras.explain_missing_imports()
 def decode(data: bytes | BinaryIO, part: Excerpt | None = None) -> Clip:
     """Decode an audio file to a clip of 16-bit mono samples at 16 kHz. The file's tags are discarded.
 
@@ -87,32 +93,66 @@ def decode(data: bytes | BinaryIO, part: Excerpt | None = None) -> Clip:
             does, or the clip would be longer than `MAX_SECONDS`.
         HydraError: The extra `audio` is not installed.
     """
-    import av
+    with closing(AudioFile(io.BytesIO(data) if isinstance(data, bytes) else data)) as opened:
+        return opened.decode(part)
 
-    file = io.BytesIO(data) if isinstance(data, bytes) else data
-    is_cut_off = cut_off.ends_early(file)
-    is_exact = cut_off.mp3_states_length(file)
-    if is_cut_off and not part:
-        raise _cut_off_error()
-    file.seek(0)
-    try:
-        container = av.open(file, "r", container_options=_RESTRICTIONS)
-    except (av.FFmpegError, OSError, ValueError, OverflowError) as error:
-        unsupported = InvalidDataError("not a supported audio file", remedy=f"convert it to {FORMATS}")
-        raise _cut_off_error() if is_cut_off else unsupported from error
-    try:
-        with container:
-            duration = (container.duration or 0) / _MICROSECONDS
-            if part and (is_cut_off or abs(duration - (part.end - part.start)) >= TOLERANCE_SECONDS or not duration):
-                return _decode_part(container, part, is_cut_off=is_cut_off)
+
+class AudioFile:
+    """An audio file that stays open while its parts are decoded, so that its index is read or built only once.
+
+    `close` does not close the `file` itself.
+    """
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self._is_cut_off = cut_off.ends_early(file)
+        self._states_length = cut_off.mp3_states_length(file)
+        self._container: InputContainer | None = None
+
+    @extras.explain_missing_imports()
+    def decode(self, part: Excerpt | None = None) -> Clip:
+        """Return a `part` of the recording, or all of it. The function `decode` describes the result and the errors."""
+        import av
+
+        if self._is_cut_off and not part:
+            raise _cut_off_error()
+        # Seeking to the start would not skip an encoder's delay as opening does.
+        kept = self._container if self._container and part and part.start > _lead_seconds(self._container) else None
+        container = kept or self._open()
+        duration = (container.duration or 0) / _MICROSECONDS
+        try:
+            if part and (
+                self._is_cut_off or abs(duration - (part.end - part.start)) >= TOLERANCE_SECONDS or not duration
+            ):
+                return _decode_part(container, part, is_cut_off=self._is_cut_off)
+            container = self._open() if kept else container
             clip = _to_clip(_read_frames(container))
-            # These two formats state a number of samples, and no size.
-            is_exact = container.format.name == "flac" or (container.format.name == "mp3" and is_exact)
-    except (av.FFmpegError, OSError, ValueError, OverflowError) as error:
-        raise InvalidDataError(f"the audio is damaged or cut off ({error})", remedy=_COPY_AGAIN) from error
-    if is_exact and len(clip) / SAMPLE_RATE + TOLERANCE_SECONDS < duration:
-        raise _cut_off_error()
-    return clip
+        except (av.FFmpegError, OSError, ValueError, OverflowError) as error:
+            self.close()
+            raise InvalidDataError(f"the audio is damaged or cut off ({error})", remedy=_COPY_AGAIN) from error
+        # These two formats state a number of samples, and no size.
+        is_exact = container.format.name == "flac" or (container.format.name == "mp3" and self._states_length)
+        if is_exact and len(clip) / SAMPLE_RATE + TOLERANCE_SECONDS < duration:
+            raise _cut_off_error()
+        return clip
+
+    def close(self) -> None:
+        """Free the decoder."""
+        if self._container:
+            self._container.close()
+            self._container = None
+
+    def _open(self) -> "InputContainer":
+        import av
+
+        self.close()
+        self._file.seek(0)
+        try:
+            self._container = av.open(self._file, "r", container_options=_RESTRICTIONS)
+        except (av.FFmpegError, OSError, ValueError, OverflowError) as error:
+            unsupported = InvalidDataError("not a supported audio file", remedy=f"convert it to {FORMATS}")
+            raise _cut_off_error() if self._is_cut_off else unsupported from error
+        return self._container
 
 
 @extras.explain_missing_imports()
@@ -141,7 +181,14 @@ def is_silent(clip: Clip) -> bool:
 
 def speaker_columns(names: Iterable[str]) -> list[str]:
     """Return those of a source's column `names` that say who speaks, such as Common Voice's `client_id`."""
-    return [name for name in names if name.lower() in _SPEAKER_COLUMNS]
+    found = [name for name in names if name.lower() in (*_SPEAKER_COLUMNS, *_PARTICIPANT_COLUMNS)]
+    return sorted(found, key=lambda name: name.lower() in _PARTICIPANT_COLUMNS)
+
+
+def holdout_columns(names: Iterable[str]) -> list[str]:
+    """Return those of a source's column `names` by which clips are held out together: of speakers and recordings."""
+    present = list(names)
+    return speaker_columns(present) + [RECORDING_COLUMN] * (RECORDING_COLUMN in present)
 
 
 def from_bytes(data: bytes) -> Clip:
@@ -188,20 +235,32 @@ def _decode_part(container: "InputContainer", part: Excerpt, *, is_cut_off: bool
             f"the part from {part.start:g} s to {part.end:g} s is longer than {MAX_SECONDS} seconds",
             remedy=f"divide it, or if its times are misread, {PARTS_REMEDY}",
         )
-    start = part.start + (container.start_time or 0) / _MICROSECONDS
-    if part.start > _LEAD_SECONDS:
-        container.seek(round((start - _LEAD_SECONDS) * _MICROSECONDS))
+    origin = (container.start_time or 0) / _MICROSECONDS
+    start = part.start + origin
+    is_transport_stream = container.format.name == "mpegts"
+
+    def time_of(frame: "AudioFrame") -> float:
+        time = _time_of(frame)
+        return time - _CLOCK_SECONDS if is_transport_stream and time - origin > _CLOCK_SECONDS / 2 else time
+
+    if part.start > _lead_seconds(container):
+        container.seek(round((start - _lead_seconds(container)) * _MICROSECONDS))
     # Seeking may land well before the part.
-    frames = list(takewhile(lambda each: _time_of(each) < start + seconds, _read_frames(container, lead=MAX_SECONDS)))
-    reached = _time_of(frames[-1]) + frames[-1].samples / frames[-1].sample_rate if frames else -math.inf
+    frames = list(takewhile(lambda each: time_of(each) < start + seconds, _read_frames(container, lead=MAX_SECONDS)))
+    reached = time_of(frames[-1]) + frames[-1].samples / frames[-1].sample_rate if frames else -math.inf
     if seconds <= 0 or reached + TOLERANCE_SECONDS < start + seconds:
         if is_cut_off:
             raise _cut_off_error()
         raise InvalidDataError(
             f"the recording has no part from {part.start:g} s to {part.end:g} s", remedy=PARTS_REMEDY
         )
-    skipped = max(0, round((start - _time_of(frames[0])) * SAMPLE_RATE))
+    skipped = max(0, round((start - time_of(frames[0])) * SAMPLE_RATE))
     return _to_clip(frames, skipped, round(seconds * SAMPLE_RATE))
+
+
+def _lead_seconds(container: "InputContainer") -> float:
+    """Return how long before a part to start decoding. AVCHD is searched by its pictures, not by its sound."""
+    return _TRANSPORT_LEAD_SECONDS if container.format.name == "mpegts" else _LEAD_SECONDS
 
 
 def _time_of(frame: "AudioFrame") -> float:

@@ -4,6 +4,7 @@ Start with `table.open_table`, which makes one pass to infer the columns and ano
 
 1. `sources` finds the files, or has `hub` download them, and the package `parsing` turns each into untyped records.
    `media` loads the photos and recordings that their cells name, which `file_lookup` finds and `parts` cuts.
+   The package `speech` reads annotated recordings in place of a table, and cleans transcripts.
 2. `profile` summarizes each column. From that and from their `column_names`, `column_roles` and `labels` infer what the
    columns mean. `bookkeeping` recognizes IDs and timestamps, and `column_checks` refuses a doubtful guess.
    `row_flags` finds rows that are marked as unfit, `pixel_scale` chooses the divisor of pixels, and `descriptions`
@@ -48,6 +49,10 @@ class ReadOptions(Options):
     """Column of conversations."""
     parts: str = ""
     """Columns START,END that delimit each row's part of a recording, or "none". Default: found by their names."""
+    tier: tuple[str, ...] = ()
+    """Tiers of annotated recordings that hold what is said, such as tx. Default: found by their names and types."""
+    keep_marks: bool = False
+    """Keep marks such as [laughs] and xxx in the transcripts of recordings, so that a model learns to write them."""
     drop: tuple[str, ...] = ()
     """Columns to omit."""
     use: tuple[str, ...] = ()

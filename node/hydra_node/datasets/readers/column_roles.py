@@ -119,6 +119,12 @@ def _transcription(profiles: Profiles, options: ReadOptions) -> Roles:
     return {recording: ("audio", "input"), **_given(others, transcript, "text", "completion")}
 
 
+def find_transcript(columns: Collection[str]) -> str:
+    """Return the column whose name says that it holds the transcripts of recordings, or "" if there is none."""
+    names = list(chain(*_TRANSCRIPTS))
+    return next(iter(_named(columns, names)), "") or _nested(columns, names)
+
+
 def _without_audio(
     profiles: Profiles, options: ReadOptions, declared: Collection[str], omitted: Collection[str]
 ) -> Roles:
@@ -181,6 +187,8 @@ def reject_unused_options(options: ReadOptions, roles: Roles) -> None:
             raise InvalidDataError(f"--use has no effect, because the model cannot read {name!r}", remedy="remove it")
     if (options.parts or options.skip_unusable) and all(kind not in ("audio", "image") for kind, _ in roles.values()):
         raise no_effect_error("--parts" if options.parts else "--skip-unusable", "recordings or images")
+    if options.tier and all(kind != "audio" for kind, _ in roles.values()):
+        raise no_effect_error("--tier", "recordings")
     if options.skip_unlabeled and not label_kinds:
         raise no_effect_error("--skip-unlabeled", "labels")
 

@@ -34,6 +34,8 @@ def describe_column(
     counts = profile.counts
     if column.role == "unused" and keep_speakers and audio.speaker_columns([column.name]):
         return f"  {column.name!r}: tells whose clips to hold out; the names stay on this computer"
+    if column.name == audio.RECORDING_COLUMN:
+        return f"  {column.name!r}: tells which parts come from one recording, without its name"
     if column.role == "unused" and column.kind in ("category", "number"):
         return f"  {column.name!r}: group, {column.describe()}; published, but not used for training (see --drop)"
     if column.role == "unused":

@@ -4,10 +4,12 @@ A recording may be a whole file, the part of a file that other cells of the row 
 """
 
 import hashlib
+import io
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from functools import partial
+from contextlib import ExitStack, closing
+from functools import cache, partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -29,6 +31,7 @@ _AUDIO_PATH_COLUMNS = ("file_name", "filename", "file", "path", "audio", "audio_
 _MAX_ROWS_PER_RECORDING = 1.1  # on average. A few shared files are a slip, and no sign of parts.
 AUDIO_COLUMN = "audio"
 _AUDIO_SIGNATURE = re.compile(rb"RIFF....WAVE|fLaC|OggS|ID3[\x02-\x04]|\x1aE\xdf\xa3|....ftypM4A", re.DOTALL)
+_IDENTIFYING_BYTES = 1 << 18
 _MIN_NAMED_SHARE = 0.75  # of a column's first cells. The files of the others may be missing.
 
 
@@ -86,6 +89,20 @@ class MediaFiles:
         self._report = report
         self._lookup = FileLookup(root, report)
         self._names = NameIndex(())
+        self._identify = cache(_identify)
+        self._latest: tuple[Path, audio.AudioFile] | None = None
+        self._open_files = ExitStack()
+
+    def close(self) -> None:
+        """Close the recording that was read last."""
+        self._latest = None
+        self._open_files.close()
+
+    def annotated_part(self, path: Path, times: Mapping[str, str]) -> Recording:
+        """Return the part between two `times` of a recording among `found`, or without times all of it."""
+        self.listed.add(path)
+        remedy = "correct the times, or check that the annotations belong to this recording"
+        return self._recording(self._root / path, times, path.name, remedy)
 
     def include(self, found: Collection[Path]) -> None:
         """Note the photos or recordings that the source's folder has, by their paths within it."""
@@ -168,8 +185,43 @@ class MediaFiles:
             return read_image(path)
         if times:
             self._report(f"reading the part of each recording that {' and '.join(times)} give; see --parts")
-        cache = self._scratch / hashlib.sha256(ascii((path, times)).encode()).hexdigest()
-        return Recording(partial(_decode_file, path, times, cache), cell)
+        return self._recording(path, times, cell)
+
+    def _recording(self, path: Path, times: Mapping[str, str], name: str, times_remedy: str = "") -> Recording:
+        decode = partial(self._decode, path, times, times_remedy)
+        return Recording(decode, name, tuple(times.values()), self._identify(path) if times else "")
+
+    def _decode(self, path: Path, times: Mapping[str, str], times_remedy: str) -> audio.Clip:
+        """Return the clip of a row, and keep it on disk, so that later passes over the table need not decode it again.
+
+        Args:
+            path: The audio file.
+            times: The row's cells in the two columns that delimit a part, by column. Empty for the whole file.
+            times_remedy: Replaces the advice on how to write times in a table.
+
+        Raises:
+            InvalidDataError: The file is unreadable, or does not have that part.
+        """
+        kept = self._scratch / hashlib.sha256(ascii((path, times)).encode()).hexdigest()
+        if not kept.exists():
+            try:
+                clip = self._open(path).decode(parts.to_excerpt(times) if times else None)
+            except InvalidDataError as error:
+                if times_remedy and audio.PARTS_REMEDY in error.remedy:
+                    raise InvalidDataError(error.what, remedy=times_remedy) from error
+                raise
+            kept.write_bytes(audio.to_bytes(clip))
+        return audio.from_bytes(kept.read_bytes())
+
+    def _open(self, path: Path) -> audio.AudioFile:
+        """Return an audio file, which stays open until another is needed, since its parts usually follow each other."""
+        if self._latest is None or self._latest[0] != path:
+            self.close()
+            file = self._open_files.enter_context(path.open("rb"))
+            # FFmpeg seeks before the start of an empty file, which an open file answers with a traceback.
+            opened = audio.AudioFile(file if file.peek(1) else io.BytesIO())
+            self._latest = path, self._open_files.enter_context(closing(opened))
+        return self._latest[1]
 
 
 def _ends_with(cell: Any, suffixes: tuple[str, ...]) -> bool:
@@ -191,21 +243,10 @@ def _embedded_recordings(record: dict[str, Any]) -> dict[str, Recording]:
     return found
 
 
-def _decode_file(path: Path, times: Mapping[str, str], cache: Path) -> audio.Clip:
-    """Return the clip of a row, and keep it on disk, so that later passes over the table need not decode it again.
-
-    Args:
-        path: The audio file.
-        times: The row's cells in the two columns that delimit a part, by column. Empty for the whole file.
-        cache: The file in which to keep the clip.
-
-    Raises:
-        InvalidDataError: The file is unreadable, or does not have that part.
+def _identify(path: Path) -> str:
+    """Return an ID of a recording that stays the same if the file is moved. It has no digits, which could be taken for
+    a phone number.
     """
-    if not cache.exists():
-        part = parts.to_excerpt(times) if times else None
-        with path.open("rb") as file:
-            # FFmpeg seeks before the start of an empty file, which an open file answers with a traceback.
-            clip = audio.decode(file if file.peek(1) else b"", part)
-        cache.write_bytes(audio.to_bytes(clip))
-    return audio.from_bytes(cache.read_bytes())
+    with path.open("rb") as file:
+        digest = hashlib.sha256(file.read(_IDENTIFYING_BYTES) + path.stat().st_size.to_bytes(8)).hexdigest()
+    return "recording-" + digest[:12].translate(str.maketrans("0123456789", "ghijklmnop"))

@@ -5,6 +5,7 @@ import re
 import unicodedata
 from collections import Counter
 from collections.abc import Generator, Iterable, Iterator, Sequence
+from dataclasses import replace
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,9 @@ from hydra_node.datasets.readers.parsing import excel, formats, frames, records
 from hydra_node.datasets.readers.parsing.archives import ARCHIVES, Extractor, explain_read_errors, format_of
 from hydra_node.datasets.readers.parsing.files import File, SourceContext
 from hydra_node.datasets.readers.parsing.formats import TABLES, Records
+from hydra_node.datasets.readers.speech import annotation_files
+from hydra_node.datasets.readers.speech.annotation_files import AnnotationFormat
+from hydra_node.datasets.readers.speech.archive import AnnotatedRecordings
 from hydra_node.system import file_names
 
 _KINDS = dict.fromkeys(TABLES, "table") | dict.fromkeys(images.SUFFIXES, "image") | {".txt": "text", ".md": "text"}
@@ -82,16 +86,18 @@ class Source:
         self._media = media_files.MediaFiles(self._root, options, extractor.scratch, report)
         self.context = SourceContext(report, options, self._media.suffix_of)
         self._passes: list[Generator[Any]] = []
+        self._annotated: AnnotatedRecordings | None = None
 
     def find_files(self, split: str) -> None:
         """Choose the files that hold the data of a `split`, such as "train", and unpack those that are compressed."""
         found = list(self._walk(Path())) if self._is_folder else [Path(self._path.name)]
+        if annotated := self._find_annotations(found):
+            self._read_annotations(annotated, found, split)
+            return
         paths = self._select_split(self._select_kind(found, split), split)
         self._report_files(paths)
         self._labels = {} if self._kind == "table" else _folder_labels(paths, self.context.report)
         self._files = {path: self._open(path) for path in paths}
-        if self._kind == "text" and len(paths) == 1:
-            _refuse_timed_text(self._files[paths[0]])
 
     def unused_option(self) -> InvalidDataError | None:
         """Return an error if `--encoding` or `--sheet` is given but applies to none of the files, or else None."""
@@ -111,8 +117,14 @@ class Source:
         """Close the files of any iteration that was not finished. Until then, Windows could not delete them."""
         for rows in self._passes:
             rows.close()
+        self._media.close()
 
     def _records(self) -> Generator[tuple[str, dict[str, Any]]]:
+        if self._annotated:
+            yield from self._annotated
+            if self._is_folder:
+                self._leave_out(set(self._media.found) - self._media.listed, "recordings without a transcript")
+            return
         labeled_texts = len(set(self._labels.values()) - {None}) > 1
         for path, file in self._files.items():
             label = {"label": self._labels[path]} if self._labels else {}
@@ -164,6 +176,62 @@ class Source:
                 raise ValueError(f"{entry} links to a folder that contains it")
             else:
                 yield from self._walk(folder / entry.name)
+
+    def _find_annotations(self, paths: list[Path]) -> dict[Path, AnnotationFormat]:
+        """Return the files that annotate recordings, if they are the source's data, and not some table or photos."""
+        encoding = self._options.encoding
+        found = {path: form for path in paths if (form := annotation_files.format_by_name(path))}
+        sounds = [path for path in paths if path.suffix.lower() in audio.SUFFIXES]
+        is_export = annotation_files.is_elan_text if sounds else annotation_files.is_timed_text
+        if sounds or not self._is_folder:
+            exports = [path for path in paths if is_export(self._root / path, encoding)]
+            found |= dict.fromkeys(exports, AnnotationFormat.ELAN_TEXT)
+        if not found:
+            return {}
+        tables = [path for path in paths if format_of(path) in TABLES or format_of(path) == ".txt"]
+        photos = [path for path in paths if format_of(path) in images.SUFFIXES]
+        if not sounds and self._is_folder:
+            return found if len(found) >= len(tables) + len(photos) else {}
+        # A drone writes its position as subtitles.
+        if len(photos) >= len(sounds) > 0 and set(found.values()) == {AnnotationFormat.SUBTITLES}:
+            return {}
+        self._media.include(sounds)
+        if any(self._has_transcripts(path, sounds or self._sounds_nearby()) for path in tables):
+            return {}
+        return {path: found[path] for path in paths if path in found}
+
+    def _has_transcripts(self, table: Path, sounds: Sequence[Path]) -> bool:
+        """Return whether a table names recordings beside their transcripts, unlike an archive's catalog."""
+        try:
+            with explain_read_errors(table.name):
+                rows = islice(_read_table(self._open(table, quietly=True), table), _FIRST_ROWS)
+                first_rows = [records.flatten(record, ()) for _, record in rows]
+        except InvalidDataError:
+            return _is_metadata(table)  # which will raise its error when it is read
+        columns = {name for record in first_rows for name in record}
+        has_texts = self._options.completion in columns or column_roles.find_transcript(columns)
+        return bool(
+            has_texts and (media_files.has_suffixes(first_rows) or media_files.find_bare_names(first_rows, sounds))
+        )
+
+    def _sounds_nearby(self) -> list[Path]:
+        """Return the recordings beside a file that is named by itself. It may lie in a home directory, so the search
+        goes only one level deep.
+        """
+        near = chain(self._root.glob("[!.]*.*"), self._root.glob("[!.]*/[!.]*.*"))
+        return sorted(each.relative_to(self._root) for each in near if each.suffix.lower() in audio.SUFFIXES)
+
+    def _read_annotations(self, forms: dict[Path, AnnotationFormat], found: list[Path], split: str) -> None:
+        self._kind = "annotation"
+        if not self._is_folder:
+            self._media.include(self._sounds_nearby())
+        paths = self._select_split(list(forms), split)
+        companions = list(chain.from_iterable(map(annotation_files.companions, paths)))
+        self._report_files([*paths, *companions])
+        self._leave_out(set(found).difference(forms, companions, self._media.found), "no recording or annotation")
+        self._files = {path: self._open(path) for path in paths}
+        files = {path: (file, forms[path]) for path, file in self._files.items()}
+        self._annotated = AnnotatedRecordings(self.name, files, self._media, self._extractor.scratch / "parts.jsonl")
 
     def _select_kind(self, paths: list[Path], split: str) -> list[Path]:
         """Keep the files of the prevailing kind, or the tables that describe them."""
@@ -220,7 +288,8 @@ class Source:
         if not listing and (len(sounds) > 1 or not tables):
             remedy = (
                 "add a metadata.csv with the columns file_name and text, and with start and end for parts of a long "
-                "recording; or name a table to train on it alone"
+                "recording; or name a folder that also has their .eaf, .TextGrid, .srt or .vtt files; "
+                "or name a table to train on it alone"
             )
             if present := [_shown(path) for path in tables if _is_metadata(path)]:
                 remedy = f"give {present[0]} a row for each, with a name such as {_shown(sounds[0])!r} and the text"
@@ -270,7 +339,7 @@ class Source:
         self._leave_out([path for path in paths if splits[path] != wanted], f"not in split {wanted!r}; see --split")
         return [path for path in paths if splits[path] == wanted]
 
-    def _open(self, path: Path) -> File:
+    def _open(self, path: Path, *, quietly: bool = False) -> File:
         name = _shown(self.name / path) if self._is_folder else self.name
         with explain_read_errors(name):
             unpack = self._extractor.extract if format_of(path) == ".npz" else self._extractor.decompress
@@ -279,7 +348,7 @@ class Source:
                 self._extractor.charge(max(0, formats.parquet_bytes(plain) - plain.stat().st_size))
             elif format_of(path) in excel.SUFFIXES:
                 self._extractor.charge(excel.unpacked_bytes(plain))
-        return File(plain, name, self.context)
+        return File(plain, name, replace(self.context, report=lambda _: None, names={}) if quietly else self.context)
 
     def _leave_out(self, paths: Iterable[Path], reason: str) -> None:
         names = sorted(map(_shown, paths))
@@ -315,16 +384,6 @@ def _is_metadata(path: Path) -> bool:
 def _name_order(path: Path) -> str:
     """Return a key that sorts files alike on every system, so that the same data gives the same dataset."""
     return unicodedata.normalize("NFC", file_names.unescape(path.name))
-
-
-def _refuse_timed_text(file: File) -> None:
-    """Refuse ELAN's export of transcripts, whose suffix would make it running text."""
-    with explain_read_errors(file.name), file.as_text("") as text:
-        if re.search(r"(?m)(^|\t)\"?Begin Time - .*\t", text.read(4096)):
-            raise InvalidDataError(
-                f"{file.name} is a table of times and transcripts",
-                remedy="add a column file_name that names the recording, and pass the folder that holds both files",
-            )
 
 
 def _read_table(file: File, path: Path) -> Records:

@@ -38,6 +38,7 @@ from hydra_node.datasets.readers.parsing.formats import MAX_CLASSES, Records
 from hydra_node.datasets.readers.personal_data import PersonalDataScan
 from hydra_node.datasets.readers.profile import MAX_CATEGORIES, ColumnProfile, Fault
 from hydra_node.datasets.readers.sources import Source, open_source
+from hydra_node.datasets.readers.speech import transcripts
 from hydra_node.datasets.spelling import distinct_names, find_name, spelling_key
 from hydra_node.system import filesystem
 
@@ -317,7 +318,7 @@ class Table:
     def _kept_names(self, kinds: Iterable[Kind]) -> list[str]:
         """Return the columns to store although training does not read them, given the `kinds` that it does read."""
         has_speakers = self.options.keep_speakers and "audio" in kinds
-        return audio.speaker_columns(self.profiles) if has_speakers else []
+        return audio.holdout_columns(self.profiles) if has_speakers else []
 
     def find_groups(self) -> list[str]:
         """Return the columns that divide the rows into groups, such as by dialect or by speaker, since their values
@@ -327,7 +328,12 @@ class Table:
         them.
         """
         doubtful = set(bookkeeping.find_suspects(self._all_profiles)).difference(self.options.use)
-        ignored = {*bookkeeping.find(self._all_profiles), *doubtful, *self.options.skipped_values()}
+        ignored = {
+            *bookkeeping.find(self._all_profiles),
+            *doubtful,
+            *self.options.skipped_values(),
+            audio.RECORDING_COLUMN,
+        }
         groups = [name for name, profile in self.profiles.items() if name not in ignored and profile.has_groups]
         if any(profile.kind == "audio" for profile in self.profiles.values()):
             traits = column_checks.find_speaker_traits(self._sample(groups))
@@ -512,6 +518,11 @@ class Table:
         return {self.options.label.lower(), *usual} - {self.options.completion.lower()}
 
     def _plain_records(self) -> Records:
+        """Yield the records to read, with clean transcripts and without the names of speakers."""
+        cleaned = transcripts.clean(self._unskipped_records(), self.name, self.options, self.report)
+        return ((where, self._without_names(record)) for where, record in cleaned)
+
+    def _unskipped_records(self) -> Records:
         """Yield the records that `options.skip_rows` leaves."""
         skipped = [(name, value) for name, each in self.options.skipped_values().items() for value in sorted(each)]
         self._skipped = Counter(dict.fromkeys(skipped, 0))
@@ -525,7 +536,7 @@ class Table:
             if reasons := [(name, value) for name, value in skipped if _is_spelling(record.get(name), value)]:
                 self._skipped.update(reasons)
             else:
-                yield where, self._without_names(record)
+                yield where, record
 
     def _without_names(self, record: dict[str, Any]) -> dict[str, Any]:
         """Return a record with a pseudonym for its speaker. Without a recording, such a column may be a class."""

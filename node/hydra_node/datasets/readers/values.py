@@ -46,11 +46,17 @@ _WRITTEN_LIST = re.compile(rf"\s*+\[\s*+(?:(?:{_ITEM.pattern})[,\s]*+)*+\]\s*+")
 class Recording:
     """A table's cell that holds sound, which is decoded only when it is needed.
 
-    `decode` returns the samples, or raises InvalidDataError. `name` is the audio file's name, if there is one.
+    Attributes:
+        decode: Returns the samples, or raises InvalidDataError.
+        name: The audio file's name, if there is one.
+        times: For a part of a file, the cells that delimit it.
+        source: For a part of a file, an ID of that file which does not reveal its name.
     """
 
     decode: Callable[[], audio.Clip] = field(repr=False)
     name: str = ""
+    times: tuple[str, ...] = ()
+    source: str = ""
 
 
 class UnreadFile(str):

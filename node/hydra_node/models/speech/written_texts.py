@@ -8,6 +8,7 @@ from typing import NamedTuple
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.parsing.files import File, SourceContext
+from hydra_node.datasets.readers.speech.annotation_files import is_timed_text
 from hydra_node.models.options import InvalidRequestError, Note
 from hydra_node.models.speech.alphabet import Spelling
 from hydra_node.models.speech.ngrams import MAX_CHARACTERS, without_sentences
@@ -24,7 +25,8 @@ class WrittenTexts(NamedTuple):
 
 def is_written_text(source: str) -> bool:
     """Return whether a source of data is a plain text file, which beside recordings counts as a written text."""
-    return Path(source).suffix.lower() == ".txt" and Path(source).is_file()
+    path = Path(source)
+    return path.suffix.lower() == ".txt" and path.is_file() and not is_timed_text(path)
 
 
 def read_texts(sources: Mapping[str, str], options: ReadOptions, note: Note) -> dict[str, str]:

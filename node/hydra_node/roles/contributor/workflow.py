@@ -73,7 +73,8 @@ def submit(
                 await asyncio.to_thread(node.hand_over, report, campaign, number)
             return number
 
-    with open_table(data, columns, session.note, publishes=True, pseudonyms=Pseudonyms(session.config.home)) as table:
+    reading = replace(columns, keep_marks=True)  # a transcript must stay equal to the campaign's prompt
+    with open_table(data, reading, session.note, publishes=True, pseudonyms=Pseudonyms(session.config.home)) as table:
         client = session.signer
         policy, prepared, is_committed = session.run(prepare)
     if is_committed:

@@ -11,7 +11,7 @@ from hydra_node.client.client import Client
 from hydra_node.errors import InvalidOptionError
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 
-_DATA = ("data", "test", "group_by", "label", "text", "drop", "scale", "personal_data")
+_DATA = ("data", "test", "group_by", "label", "text", "tier", "drop", "scale", "personal_data")
 _TRAINING = ("model", "epochs", "steps", "batch", "lora", "quick", "seed", "early_stopping", "details")
 _TERMS = ("title", "reward", "min_trainers", "min_stake", "duration")
 _FLAGS = (*_DATA, *_TRAINING, *_TERMS)

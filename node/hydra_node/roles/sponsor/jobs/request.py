@@ -124,7 +124,7 @@ class JobRequest(Options):
     @property
     def test_columns(self) -> ReadOptions:
         """How to read the test set. The other options choose columns, and a dropped one may define its groups."""
-        shared = ("encoding", "parts", "skip_unlabeled", "skip_unusable")
+        shared = ("encoding", "parts", "tier", "keep_marks", "skip_unlabeled", "skip_unusable")
         return ReadOptions(**{name: getattr(self.columns, name) for name in shared})
 
     def _check_model_fits(self) -> None:

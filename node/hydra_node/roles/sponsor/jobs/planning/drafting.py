@@ -141,7 +141,7 @@ def gather(
         return only.cid
     unread = (column.name for part in parts.values() for column in with_role(part.columns, "unused"))
     has_recordings = any(column.kind == "audio" for part in parts.values() for column in part.columns)
-    keep = audio.speaker_columns(unread if has_recordings else ())
+    keep = audio.holdout_columns(unread if has_recordings else ())
     return combining.combine(ipfs, parts, report, keep=keep, pseudonyms=pseudonyms)
 
 

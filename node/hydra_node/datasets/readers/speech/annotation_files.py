@@ -1,0 +1,103 @@
+"""Recognize the files that annotate recordings, and parse each by its format."""
+
+from collections.abc import Sequence
+from enum import IntEnum, auto
+from pathlib import Path
+
+from hydra_node.datasets import audio
+from hydra_node.datasets.annotations import Annotations, elan, elan_text, kaldi, praat, subtitles
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers.parsing.archives import explain_read_errors
+from hydra_node.datasets.readers.parsing.files import File
+from hydra_node.system import terminal
+
+MAX_BYTES = 128 * 1024 * 1024
+_START_BYTES = 8192
+
+
+class AnnotationFormat(IntEnum):
+    """A format of annotations. If a recording has several, the first is read, since the later are exported from it."""
+
+    ELAN = auto()
+    PRAAT = auto()
+    KALDI = auto()
+    ELAN_TEXT = auto()
+    SUBTITLES = auto()
+
+
+_BY_SUFFIX = {
+    ".eaf": AnnotationFormat.ELAN,
+    ".textgrid": AnnotationFormat.PRAAT,
+    ".srt": AnnotationFormat.SUBTITLES,
+    ".vtt": AnnotationFormat.SUBTITLES,
+}
+
+
+def format_by_name(path: Path) -> AnnotationFormat | None:
+    """Return the format of annotations that a file's name states, if any."""
+    return AnnotationFormat.KALDI if path.name == kaldi.RECORDINGS_FILE else _BY_SUFFIX.get(path.suffix.lower())
+
+
+def is_elan_text(path: Path, encoding: str = "") -> bool:
+    """Return whether a file is ELAN's tab-delimited text, by its first lines."""
+    if path.suffix.lower() not in (".txt", ".tsv", ".csv"):
+        return False
+    with explain_read_errors(path.name), path.open("rb") as file:
+        start = file.read(_START_BYTES)
+        return elan_text.is_export(start.decode(terminal.encoding_of(start, encoding), errors="replace"))
+
+
+def is_timed_text(path: Path, encoding: str = "") -> bool:
+    """Return whether a text file that is named by itself is ELAN's export, and so no running text or table.
+
+    Any table may have two columns of numbers. So this also takes ELAN's headings, or a recording of the same name.
+    """
+    if not is_elan_text(path, encoding):
+        return False
+    with path.open("rb") as file:
+        start = file.read(_START_BYTES)
+    is_marked = elan_text.has_own_marks(start.decode(terminal.encoding_of(start, encoding), errors="replace"))
+    beside = (each for each in path.parent.iterdir() if each.suffix.lower() in audio.SUFFIXES)
+    return (is_marked and path.suffix.lower() == ".txt") or any(each.stem == path.stem for each in beside)
+
+
+def companions(path: Path) -> list[Path]:
+    """Return the further files that are read together with an annotation file, whether or not they exist."""
+    return [path.with_name(name) for name in kaldi.OTHER_FILES] if path.name == kaldi.RECORDINGS_FILE else []
+
+
+def parse(file: File, form: AnnotationFormat, variant: str = "") -> Sequence[Annotations]:
+    """Return the annotations of each recording that a file describes.
+
+    Args:
+        file: The file. For Kaldi, that is `wav.scp`.
+        form: Its format.
+        variant: What follows the recording's name in that of subtitles, such as "en" in story.en.srt.
+
+    Raises:
+        InvalidDataError: The file is malformed or too large, or is in another encoding.
+    """
+    with explain_read_errors(file.name):
+        match form:
+            case AnnotationFormat.ELAN:
+                return [elan.parse(_text(file))]
+            case AnnotationFormat.PRAAT:
+                return [praat.parse(_text(file))]
+            case AnnotationFormat.SUBTITLES:
+                return [subtitles.parse(_text(file), variant or subtitles.TIER)]
+            case AnnotationFormat.ELAN_TEXT:
+                return elan_text.parse(_text(file))
+            case AnnotationFormat.KALDI:
+                folder = file.name.removesuffix(kaldi.RECORDINGS_FILE)
+                others = (File(path, folder + path.name, file.context) for path in companions(file.path))
+                return kaldi.parse(_text(file), *(_text(each) if each.path.is_file() else "" for each in others))
+
+
+def _text(file: File) -> str:
+    if file.path.stat().st_size > MAX_BYTES:
+        raise InvalidDataError(f"{file.name} exceeds {MAX_BYTES // 2**20} MiB", remedy="divide it into several files")
+    with file.path.open("rb") as binary:
+        if binary.read(12) == b"ooBinaryFile":
+            raise InvalidDataError(f"{file.name} is in Praat's binary form", remedy=praat.SAVE_AS_TEXT)
+    with file.as_text() as text:
+        return text.read()
