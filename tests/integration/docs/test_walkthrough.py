@@ -23,6 +23,7 @@ def test_a_wallet_is_paid_for_data_and_training_on_ganache(tmp_path: Path) -> No
         printed, _ = shell.communicate(timeout=840)
     (tmp_path / "printed.txt").write_text(printed)
     assert shell.returncode == 0, printed
+    assert "may never start" not in printed
     assert re.search(r"^\d+ of \d+ items accepted", printed, re.MULTILINE)
     assert 'joined job 2 "Digit reader"' in printed
     for_data, for_training = map(float, re.findall(r"^([\d.]+) HYDRA claimed", printed, re.MULTILINE))
