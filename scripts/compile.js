@@ -23,6 +23,7 @@ const SHIPPED = [
   "SubmissionRegistry",
   "TrainingRegistry",
   "Settlements",
+  "Forwarder",
 ];
 const MAX_RUNTIME_BYTES = 24576; // EIP-170
 

@@ -29,7 +29,8 @@ CONTRACTS_FILE = BINDINGS.parent / "contracts" / "generated.py"
 FUNCTIONS = {
     "Committees": "collateral_percent members quorum required_stake tickets",
     "DrandBeacon": "genesis period relay round_after seed verify",
-    "HydraToken": "allowance approve balance_of total_supply transfer",
+    "Forwarder": "nonces",
+    "HydraToken": "allowance approve balance_of nonces total_supply transfer",
     "JobEscrow": "burned claim claimed collect job job_count ledger limits opening_fee operator_deadline owed",
     "Settlements": "advance appeal appeal_fee cancel continue_payout is_due next_round_at round unpaid",
     "StakeManager": (

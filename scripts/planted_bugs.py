@@ -38,6 +38,7 @@ HOSTS = {
 RULES = {
     "BlockhashBeacon": {"block.number + 1": "block.number - 1"},
     "DrandBeacon": {"time + leadSeconds": "time", "period + 2": "period + 1"},
+    "Forwarder": {"_useNonce(order.owner)": "nonces(order.owner)", "catch {}": "catch { revert(); }"},
     "Sortition": {"abi.encode(seed, stratum)": "abi.encode(seed)"},
     "StakeManager": {
         "uint40(block.timestamp) + maturitySeconds": "uint40(block.timestamp)",

@@ -26,7 +26,7 @@ const GATEWAY = {
     export { default as idbReady } from "safari-14-idb-fix";`,
   "idb-keyval.js": 'export { createStore, delMany, get, keys, set, setMany, update, values } from "idb-keyval";',
   "viem.js": `
-    export { hexToBytes, sha256 } from "viem";
+    export { getAddress, hexToBytes, isAddress, sha256 } from "viem";
     export { generatePrivateKey, privateKeyToAccount } from "viem/accounts";`,
 };
 

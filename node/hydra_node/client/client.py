@@ -466,8 +466,9 @@ class Client:
     def submission(self, number: int) -> Submission:
         """Return a handle for one of this wallet's submissions of data to a campaign. Raises NoSuchJobError."""
         from hydra_node.client.submissions import Submission
+        from hydra_node.roles.contributor.status import own_submissions
 
-        if not any(each.submission == number for each in self.submissions()):
+        if not any(each.submission_id == number for each in own_submissions(self.session)):
             remedy = f"see: hydra-node data status --wallet {self.session.wallet_name}"
             raise NoSuchJobError(f"{self.address} does not own submission {number}", remedy=remedy)
         return Submission(self.session, number)

@@ -1,7 +1,5 @@
 """`Submission`, the object with which a contributor follows or withdraws data that it has given to a campaign."""
 
-import asyncio
-
 from hydra_node.client.escrow import Handle
 from hydra_node.events import Listener, Scored
 from hydra_node.roles.contributor import workflow
@@ -17,7 +15,7 @@ class Submission(Handle[Scored]):
 
     def status(self) -> SubmissionStatus:
         """Return the submission's current state."""
-        return next(each for each in statuses(self._session) if each.submission == self.number)
+        return next(each for each in statuses(self._session, self.number >> 32) if each.submission == self.number)
 
     def cancel(self) -> None:
         """Withdraw the submitted data from its campaign, and stop serving it to peers.
@@ -29,5 +27,4 @@ class Submission(Handle[Scored]):
         workflow.revoke(self._session, self.number)
 
     async def _follow(self, report: Listener) -> Scored:
-        campaign = (await asyncio.to_thread(self.status)).campaign
-        return await workflow.resume(self._session, report, campaign, self.number)
+        return await workflow.resume(self._session, report, self.number >> 32, self.number)

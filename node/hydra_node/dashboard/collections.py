@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Any
 
+from hydra_node.chain.bindings.events import Revoked
 from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.client.collections import HostedCollection
 from hydra_node.collection.folder import Collection
@@ -86,9 +87,10 @@ class ReviewIndex:
     _indexed: dict[int, object] = field(default_factory=dict, init=False)
 
     def update(self, number: int) -> None:
-        """Index what has changed in the collection of the campaign `number`, if this machine has one. Blocking."""
+        """Index what has changed in the collection of the campaign `number`, or else its withdrawals. Blocking."""
         collection = self.ledger.collection(number)
         if collection is None:
+            self._note_withdrawals(number)
             return
         state = collection.state  # first, so that the chain's history has every campaign that it names
         entries, withdrawn = state.entries, sum(each.withdrawn is not None for each in collection.uploads())
@@ -106,3 +108,12 @@ class ReviewIndex:
             indexing.index(self.ledger, collection, running)
             intake.update_doubts(self.ledger, collection.number)
             self._indexed[collection.number] = version
+
+    def _note_withdrawals(self, campaign: int) -> None:
+        if self.ledger.delivery(campaign) is None:
+            return
+        with self.watcher.snapshot(overview=False) as view:
+            withdrawn = len(view.history.find(Revoked, job_id=campaign))
+            if self._indexed.get(campaign, 0) != withdrawn:
+                intake.add_withdrawals(self.ledger, view.history, campaign)
+                self._indexed[campaign] = withdrawn

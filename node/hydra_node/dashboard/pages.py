@@ -3,14 +3,17 @@
 The keys of amounts end in `_wei`. Their values are strings, because JavaScript would round such large numbers.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 import msgspec
+from eth_utils.address import to_checksum_address
 
-from hydra_node.chain.contracts.lifecycle import end_reason, phase_of
+from hydra_node.chain.bindings.events import JobEnded
+from hydra_node.chain.contracts.lifecycle import end_reason, opening_event, phase_of
 from hydra_node.client.volunteer import VolunteerStatus
 from hydra_node.collection.folder import Collection
 from hydra_node.daemon.activity import earnings_of
@@ -37,6 +40,7 @@ from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
+from hydra_node.protocol.claims import claimed_for_data
 from hydra_node.roles.participant.computers import Computer
 from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
@@ -46,6 +50,7 @@ from hydra_node.roles.sponsor.jobs.records import load_record
 MAX_JOBS = 50
 MAX_CAMPAIGNS = 20
 MAX_GROUPS = 100
+MAX_CONTRIBUTORS = 200
 _TRAINER_FIELDS = ("wallet", "state", "detail", "limits", "messages")
 
 
@@ -116,11 +121,14 @@ def _earlier_models(view: ChainView) -> list[dict[str, Any]]:
 def describe_machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]:
     """Return the JSON of the page "This computer": what its trainers are doing, and what its wallets have earned."""
     earnings = earnings_of(view.history, view.wallets, status.trainers)
+    for_data = sum(claimed_for_data(view.history, wallet) for wallet in view.wallets)
     return {
         "paused": status.paused,
         "starts_at_login": status.starts_at_login,
         "trainers": [{name: getattr(each, name) for name in _TRAINER_FIELDS} for each in status.trainers],
-        "paid_wei": str(sum(each.paid_wei for each in earnings)),
+        "paid_wei": str(for_data + sum(each.paid_wei for each in earnings)),
+        "data_wei": str(for_data),
+        "balance_wei": str(0 if view.is_hosted else sum(map(view.balance_of, view.wallets))),
         "pending_wei": str(sum(each.pending_wei for each in earnings)),
         "job_count": len(earnings),
     }
@@ -209,7 +217,7 @@ def _campaign_row(view: ChainView, number: int) -> dict[str, Any]:
     return {
         "title": policy and policy.title,
         "count": sum(each.job_id == number for each in view.projection.submissions.values()),
-        "items": intake_of(view.history, number).items,
+        "items": intake_of(view.history, number).live_items,
         "items_wanted": policy and policy.wanted_items(job.reward - job.validator_fee),
     }
 
@@ -231,16 +239,52 @@ def _contributions(view: ChainView, number: int) -> dict[str, Any] | None:
 def _campaign_details(view: ChainView, number: int) -> dict[str, Any]:
     job = view.projection.jobs[number]
     result = view.projection.rewards.get(number)
+    awarded = result.total if result else 0
+    ended = view.history.latest(JobEnded, job_id=number)
     return _coverage(view, number) | {
         "can_review": bool(result if job.ended_at else job.started_at) and job.sponsor in view.wallets,
         "contributions": _contributions(view, number),
-        "awarded_wei": str(result.total if result else 0),
+        "awarded_wei": str(awarded),
+        "validator_fee_wei": str(job.reward - awarded - ended.refund if ended else job.validator_fee),
+        "refunded_wei": ended and str(ended.refund),
+        "opening_fee_wei": str(opening_event(view.history, number).opening_fee),
+        "pay": _pay_by_contributor(view, number),
     }
+
+
+def _scores(view: ChainView, number: int) -> Scores | None:
+    result = view.projection.rewards.get(number)
+    return view.load(download_scores, result.evidence_cid).value if result else None
+
+
+def _pay_by_contributor(view: ChainView, number: int) -> dict[str, Any] | None:
+    """Return what a campaign has awarded to its local and best paid contributors, or None without its scores."""
+    scores = _scores(view, number)
+    if scores is None:
+        return None
+    earned, accepted, submitted = Counter[str](), Counter[str](), Counter[str]()
+    for each in scores.submissions:
+        earned[each.contributor] += each.amount
+        accepted[each.contributor] += len(each.buckets) - each.buckets.count(0)
+        submitted[each.contributor] += len(each.buckets)
+    own = {wallet.lower() for wallet in view.wallets}
+    shown = sorted(earned, key=lambda each: (each not in own, -earned[each]))[:MAX_CONTRIBUTORS]
+    rows = [
+        {
+            "name": view.name(account),
+            "account": account,
+            "accepted": accepted[account.lower()],
+            "submitted": submitted[account.lower()],
+            "earned_wei": str(earned[account.lower()]),
+            "claimed_wei": str(view.projection.claimed.get((number, account), 0)),
+        }
+        for account in map(to_checksum_address, shown)
+    ]
+    return {"contributors": rows, "others": len(earned) - len(rows)}
 
 
 def _coverage(view: ChainView, number: int) -> dict[str, Any]:
     policy = _policy(view, number)
-    result = view.projection.rewards.get(number)
-    scores: Scores | None = view.load(download_scores, result.evidence_cid).value if result else None
+    scores = _scores(view, number)
     groups = campaign_coverage(policy, scores.groups if scores else ()) if policy else []
     return {"has_wants": bool(policy and policy.wants), "groups": [group._asdict() for group in groups[:MAX_GROUPS]]}

@@ -8,6 +8,8 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
 
+from cachetools.func import ttl_cache
+
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, projection_of
@@ -24,6 +26,7 @@ from hydra_node.roles.sponsor.jobs.kept_models import KeptModel, list_kept_model
 from hydra_node.roles.sponsor.jobs.stopped import StoppedJob, load_stopped_job
 from hydra_node.web.cache import CachedDocument, DocumentCache
 
+_BALANCE_SECONDS = 5.0
 _CACHE_ENTRIES = 1024  # a spec, a result and a few segments for every job of the overview
 
 
@@ -38,6 +41,7 @@ class ChainView:
         projection: The state of all jobs, as it follows from those events.
         load: A `DocumentCache.load`, which returns a document from IPFS without waiting for it.
         wallets: The names of the local wallets, by address.
+        balance_of: Returns the tokens that an address holds, in wei. Blocking.
         names: The names of a hosted network's people and members, by address. Only its owner learns them.
         computers: Asks a hosted network for the computers and tabs that could train. Blocking.
         reviews: The campaigns' items that this machine has fetched, and the decisions about them.
@@ -56,6 +60,7 @@ class ChainView:
     projection: Projection
     load: Callable[..., CachedDocument[Any]]
     wallets: Mapping[str, str]
+    balance_of: Callable[[str], int]
     names: Mapping[str, str]
     computers: Callable[[], list[Computer]]
     reviews: ReviewLedger
@@ -92,6 +97,7 @@ class ChainWatcher:
         self._client = client
         self._wallets = wallets
         self._run_of = lru_cache(_CACHE_ENTRIES)(partial(RunFolder.of_job, home, client))  # it asks the chain
+        self._balance_of = ttl_cache(ttl=_BALANCE_SECONDS)(client.token.balance_of)
         self._lock = threading.Lock()
         # Unavailable documents of other jobs must not delay the job that is being viewed.
         self._listed = DocumentCache(ipfs, _CACHE_ENTRIES)
@@ -130,6 +136,7 @@ class ChainWatcher:
                 projection=projection_of(client.history),
                 load=self._listed.load if overview else self._viewed.load,
                 wallets=self._wallets(),
+                balance_of=self._balance_of,
                 names=self.names(),
                 computers=partial(fetch_computers, client.rpc),
                 reviews=reviews,

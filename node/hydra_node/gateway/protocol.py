@@ -1,7 +1,7 @@
 """The WebSocket messages between a gateway and the browsers that compute gradients for it.
 
-When a socket opens, the gateway sends a random nonce, and the browser answers with a signed `_Hello`. The gateway then
-sends binary assignments, which the browser answers in order, and empty text messages as heartbeats. Signatures are
+When a socket opens, the gateway sends a random nonce, and the browser answers with a signed `BrowserHello`. The gateway
+then sends binary assignments, which the browser answers in order, and empty text messages as heartbeats. Signatures are
 EIP-191 personal messages, and numbers are little-endian. The browser's side is static/compute/messages.js.
 """
 
@@ -32,11 +32,18 @@ class InvalidMessageError(HydraError):
     """A WebSocket message from a browser is malformed, or does not have that browser's signature."""
 
 
-class _Hello(msgspec.Struct):
-    """A browser's first message: its lowercase address, and its signature of the `session_text`."""
+class BrowserHello(msgspec.Struct):
+    """A browser's first message on a WebSocket. Its addresses are in lowercase.
+
+    Attributes:
+        address: The address of the browser's key.
+        signature: That key's signature of the `greeting_text`.
+        payout: The address that is to receive the browser's pay, if that is not its key's.
+    """
 
     address: Address
     signature: Signature
+    payout: Address | None = None
 
 
 class Assignment(NamedTuple):
@@ -84,19 +91,25 @@ def session_text(gateway: str, job_id: int, nonce: str, address: str) -> str:
     return f"hydra-worker:{gateway.lower()}:{job_id}:{nonce}:{address}"
 
 
-def read_hello(data: str, gateway: str, job_id: int, nonce: str) -> str:
-    """Verify the signed greeting with which a browser opens a WebSocket, and return the browser's lowercase address.
+def greeting_text(session: str, payout: str | None) -> str:
+    """Return the text that a browser signs to open the connection `session`, and to name its `payout` address."""
+    return f"{session}:payout:{payout}" if payout else session
+
+
+def read_hello(data: str, gateway: str, job_id: int, nonce: str) -> BrowserHello:
+    """Verify the signed greeting with which a browser opens a WebSocket, and return it.
 
     Raises:
         InvalidMessageError: The greeting is malformed, or was not signed for this gateway, job and nonce.
     """
     try:
-        hello = msgspec.json.decode(data[:MAX_HELLO_BYTES], type=_Hello)
+        hello = msgspec.json.decode(data[:MAX_HELLO_BYTES], type=BrowserHello)
     except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidMessageError(f"invalid greeting: {error}") from None
-    if signer_of(session_text(gateway, job_id, nonce, hello.address), hello.signature) != hello.address:
+    text = greeting_text(session_text(gateway, job_id, nonce, hello.address), hello.payout)
+    if signer_of(text, hello.signature) != hello.address:
         raise InvalidMessageError("the greeting has an invalid signature")
-    return hello.address
+    return hello
 
 
 def encode_micro_batch(batch: MicroBatch) -> bytes:

@@ -14,14 +14,18 @@ from msgspec import Meta
 from hydra_node.chain.amounts import ETHER
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.client.client import Client
 from hydra_node.daemon.training import limit_source, train_within
-from hydra_node.errors import InvalidOptionError
+from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import GatewayStarted, Listener, Notice, Topic
 from hydra_node.gateway.compute.pool import ComputeOptions
 from hydra_node.gateway.compute.routes import ComputeService
 from hydra_node.gateway.compute.tabs import VolunteerTabs
+from hydra_node.gateway.data.accounts import AccountApi
 from hydra_node.gateway.data.budget import BudgetedRelayer, ResourceAmounts
+from hydra_node.gateway.data.moves import PayMover
+from hydra_node.gateway.data.relayer import records_folder
 from hydra_node.gateway.data.routes import PublicDataApi
 from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.ledger import BrowserLedger, ledger_path
@@ -47,9 +51,10 @@ from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import Registration
 from hydra_node.system.options import Flag, Options
+from hydra_node.web.cache import DocumentCache
 
 MIN_PAYOUT = "0.001"
-"""The fewest tokens that the gateway transfers to a browser. Less is not worth the gas, and is saved up."""
+"""The fewest tokens that the gateway transfers to a browser, or moves for one. Less is not worth the gas."""
 PROBATION = 8
 """How many of each browser connection's first results a host's page recomputes, in addition to its random checks.
 
@@ -73,6 +78,8 @@ class GatewayOptions(Options):
     """PEM certificate chain, to serve HTTPS."""
     key: Path | None = None
     """PEM private key of the certificate."""
+    public_rpc: str = ""
+    """Public endpoint of the chain, for visitors' wallets that do not know it."""
     translation: Path | None = None
     """JSON file with the page's words in another language."""
     relay_budget: Amount = "500"
@@ -85,6 +92,8 @@ class GatewayOptions(Options):
     """Pay only for these campaigns. Default: all."""
     stake: Amount = ""
     """Stake this much in total, and train jobs with the browsers' help."""
+    job: Annotated[int | None, Meta(ge=1)] = None
+    """Train only this job."""
     commission: Annotated[float, Meta(ge=0, le=100)] = 10.0
     """Percentage of the browsers' pay to keep."""
     check_rate: Annotated[float, Meta(ge=0, le=1)] = 0.05
@@ -93,9 +102,11 @@ class GatewayOptions(Options):
     def _validate(self) -> None:
         if self.public_url and not self.public_url.startswith(("http://", "https://")):
             raise InvalidOptionError("invalid --public-url", expected="a URL such as https://hydra.example.org")
+        if self.public_rpc and not self.public_rpc.startswith(("http://", "https://")):
+            raise InvalidOptionError("invalid --public-rpc", expected="a URL such as https://rpc.example.org")
         if ":" not in self.web:
             raise InvalidOptionError("invalid --web", expected="HOST:PORT, such as 0.0.0.0:8480")
-        if not self.stake:
+        if not (self.stake or self.job):
             for flag in self.changed_flags("commission", "check_rate"):
                 raise InvalidOptionError(f"{flag} has no effect without --stake", remedy="remove it, or add --stake")
 
@@ -130,27 +141,33 @@ def run_gateway(
     node = WalletNode(session)
     limits = limit_source(session.config)
     chain = session.connect(signing=True, daemon=True)
-    _check_campaigns(chain, options.campaigns)
+    _check_numbers(chain, options)
     tokens = chain.currency.parse(str(options.relay_budget))
     budget = ResourceAmounts(tokens, round(options.gas_budget * ETHER.unit), options.disk_budget * 2**20)
-    least = chain.currency.at_least(MIN_PAYOUT)
     stake = confirm_stake(session, chain, Role.TRAINER, options.stake)
+    trains = bool(stake or options.job)
     terms = ComputeOptions(round(100 * options.commission), options.check_rate, PROBATION if people else 0)
     ledger_file = ledger_path(chain, node.folder)
 
     async def work(host: Host, compute: ComputeService, payouts: Payouts, me: Registration, report: Listener) -> None:
-        trainer = TrainerOptions(node.folder / "training", stake=stake, follow=True, remote=compute, owed=payouts.owed)
+        trainer = TrainerOptions(
+            node.folder / "training", options.job, stake, follow=not options.job, remote=compute, owed=payouts.owed
+        )
         if compute.tabs:  # people lend their tabs whatever a job pays, as long as it advances
             trainer = replace(trainer, pause_reason=compute.tabs.pause_reason, min_pay=1)
             report = compute.tabs.observing(report)
         train = partial(train_within, limits, host, chain, trainer, session=session, me=me, report=report)
-        while stake:
+        if options.job:
+            await _train_one_job(train, options.job, report)
+        while trains and not options.job:
             await _train_until_it_ends(train, payouts, compute.tabs, report)
-        # A gateway without a stake only collects data. Returning would end the race below, and with it the page.
+        # Visitors still give data, and wait for their pay. Returning would end the race below, and with it the page.
         await asyncio.Event().wait()
 
     async def run(report: Listener) -> None:
-        with BrowserLedger.opened(ledger_file, least, needs_invitations=people is None) as ledger:
+        with BrowserLedger.opened(
+            ledger_file, chain.currency.at_least(MIN_PAYOUT), needs_invitations=people is None
+        ) as ledger:
             await serve(ledger, report)
 
     async def serve(ledger: BrowserLedger, report: Listener) -> None:
@@ -160,11 +177,11 @@ def run_gateway(
         ):
             payouts = Payouts(chain, host, ledger, report)
             tabs = VolunteerTabs(people.book, ledger) if people else None
-            compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=stake > 0, tabs=tabs)
+            compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=trains, tabs=tabs)
             routes = [*compute.routes(), *more_routes]
             if people is None or tabs is None:
                 budgeted = BudgetedRelayer(host, chain, budget, options.campaigns, payouts.owed)
-                routes += PublicDataApi(await stack.enter_async_context(budgeted.running())).routes()
+                routes += await stack.enter_async_context(_serving_visitors(host, budgeted, ledger, options.public_rpc))
             else:
                 routes += await stack.enter_async_context(_serving_people(host, chain, people))
                 await stack.enter_async_context(in_background(keep_host_informed(session.endpoint(), tabs.describe)))
@@ -179,10 +196,26 @@ def run_gateway(
                 url = options.public_url or listen_url(address, chosen, secure=tls is not None)
                 with ledger.transaction() as db:
                     invitations.remember_page(db, url)
-                report(GatewayStarted(_describe_start(url, chosen, trains=stake > 0), url, chosen, str(host.address)))
+                report(GatewayStarted(_describe_start(url, chosen, trains=trains), url, chosen, str(host.address)))
                 await race(work(host, compute, payouts, me, report), payouts.run())
 
     return session.start(run, daemon=chain)
+
+
+@contextlib.asynccontextmanager
+async def _serving_visitors(
+    host: Host, relayer: BudgetedRelayer, ledger: BrowserLedger, public_rpc: str
+) -> AsyncIterator[list[RouteDef]]:
+    """Run the parts of a public gateway that take its visitors' uploads and move their pay, and yield their routes."""
+
+    def paid_for_computing(account: str) -> int:
+        return ledger.statement(account.lower()).account.paid
+
+    async with relayer.running():
+        attempts = SecretStore(records_folder(host, relayer.client, "moves"))
+        mover = await asyncio.to_thread(PayMover, relayer, attempts, ledger.min_payout, paid_for_computing)
+        with contextlib.closing(DocumentCache(host.ipfs)) as documents:
+            yield [*PublicDataApi(relayer, public_rpc).routes(), *AccountApi(relayer, mover, documents).routes()]
 
 
 @contextlib.asynccontextmanager
@@ -197,6 +230,15 @@ async def _serving_people(host: Host, chain: ChainClient, people: HostedPeople) 
         in_background(listening.run(), keep_indexed(chain, reviews, people.collections, offers.refresh)),
     ):
         yield [*PeopleDataApi(relayer, offers, people, host.directory).routes(), *listening.routes(), *given.routes()]
+
+
+async def _train_one_job(train: Callable[[], Awaitable[None]], job: int, report: Listener) -> None:
+    """Run the trainer of a gateway that was started with --job. The page outlasts the job, however that ends."""
+    try:
+        await train()
+    except HydraError as error:
+        report(Notice(f"job {job}: {error}", Topic.JOB_FAILED, job=job))
+    report(Notice(f"the gateway no longer trains job {job}; it goes on collecting data and paying its visitors"))
 
 
 async def _train_until_it_ends(
@@ -218,9 +260,11 @@ async def _train_until_it_ends(
         await asyncio.sleep(RESTART_SECONDS)
 
 
-def _check_campaigns(chain: ChainClient, numbers: Sequence[int]) -> None:
-    """Raise NoSuchJobError if one of the numbers belongs to a training job and not to a campaign."""
-    for number in numbers:
+def _check_numbers(chain: ChainClient, options: GatewayOptions) -> None:
+    """Raise NoSuchJobError if --job names no training job, or if --campaign names one."""
+    if options.job:
+        require_job(chain, options.job, Kind.TRAINING)
+    for number in options.campaigns:
         if number <= chain.escrow.job_count():  # a higher number may belong to a campaign that opens later
             require_job(chain, number, Kind.CAMPAIGN)
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.bindings.events import BondSettled, Committed, RoundSettled
+from hydra_node.chain.bindings.events import BondSettled, Claimed, Committed, RoundSettled
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
@@ -26,6 +26,17 @@ def final_result(history: EventStore, job_id: int) -> Result | None:
     """Return a job's latest result that can no longer be appealed, or None if it has none yet."""
     settled = history.find(RoundSettled, job_id=job_id)
     return settled[-1].result if settled else None
+
+
+def claimed_by(history: EventStore, job_id: int, account: str) -> int:
+    """Return the wei that a job or campaign has paid to `account` so far."""
+    return sum(event.amount for event in history.find(Claimed, job_id=job_id, account=account))
+
+
+def claimed_for_data(history: EventStore, account: str) -> int:
+    """Return the wei that all campaigns together have paid to `account` for its submissions."""
+    campaigns = {event.job_id for event in history.find(Committed, contributor=account)}
+    return sum(claimed_by(history, campaign, account) for campaign in campaigns)
 
 
 def latest_evidence(history: EventStore) -> dict[int, str]:

@@ -353,3 +353,18 @@ async def test_a_visitor_sees_its_pay_from_certification_to_transfer(phone: Phon
         await phone.shows("#compute-account", f"Being sent{wage / 1e18:g} HYDRA")
         assert [(each.signer, each.wei) for each in ledger.payments()] == [(signer, wage)]
         await phone.check_layout("paid")
+
+
+async def test_a_visitor_sends_its_pay_to_a_payout_address_and_back(phone: Phone) -> None:
+    async with phone.gateway() as gateway:
+        await phone.start()
+        signer = await phone.signer()
+        await phone.page.get_by_text("Where your pay goes").tap()
+        for payout in ("0x" + "1" * 40, ""):
+            await phone.computes()
+            await phone.page.get_by_label("Payout address").fill(payout)
+            async with phone.page.expect_websocket() as reconnection:
+                await phone.tap("Send my pay for computing there")
+            await phone.shows("#computing-paid-to", payout or await phone.page.inner_text("#key-address"))
+            await (await reconnection.value).wait_for_event("framesent", lambda frame: isinstance(frame, bytes))
+            assert gateway.ledger.recipient(signer) == (payout or signer)

@@ -23,6 +23,7 @@ from hydra_node.chain.bindings.events import Revoked
 from hydra_node.datasets import audio
 from hydra_node.gateway.translation import WORDS_FILE, Translation
 from tests.browser.gateway.test_people import commits_of
+from tests.support.browser_wallet import BrowserWallet
 from tests.support.computers import eventually
 from tests.support.gateway import check_layout, phone_browser
 from tests.support.hosting import Hosted, hosted
@@ -298,6 +299,16 @@ def test_typed_cells_are_read_as_they_were_meant(host: Hosted, browser: Browser,
         row = page.locator("#items li", has_text=meant)
         expect(row.locator(".cell div")).to_have_text(["2024-04-01", meant, "Lima"])
     check_layout(page, "rows-typed")
+
+
+def test_a_hosts_page_has_nothing_of_wallets(host: Hosted, browser: Browser, tmp_path: Path) -> None:
+    campaign, link = invite_to_read(host, tmp_path, "dialect", ["Good day", "It is warm"])
+    wallet = BrowserWallet()
+    page = join(wallet.install(new_phone(browser)), link, campaign)
+    tap(page, "Continue")
+    page.evaluate("for (const each of document.querySelectorAll('details')) each.open = true")
+    assert re.findall(r"(?i)wallet|\bpay|\bether|token|\bkey|0x", page.inner_text("body")) == []
+    assert (wallet.requests, page.evaluate("walletEvents")) == ([], {})
 
 
 def write_translation(file: Path) -> Path:

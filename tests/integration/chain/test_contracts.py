@@ -168,4 +168,4 @@ def test_the_client_has_every_contract(network: Network) -> None:
             client.settlements,
         )
     }
-    assert reached == set(names()) - {"BlockhashBeacon", "DrandBeacon", "Factory"}
+    assert reached == set(names()) - {"BlockhashBeacon", "DrandBeacon", "Factory", "Forwarder"}

@@ -14,6 +14,7 @@ from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import deploy
+from hydra_node.chain.contracts.forwarder import find_forwarding
 from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.client import Rpc
@@ -144,3 +145,8 @@ def test_a_token_that_predates_the_standard_works(anvil: LocalChain, tmp_path: P
     actions.transfer(client, Wallet.create().address, USDC)
     with pytest.raises(TokenRefusedError, match="moved nothing"):
         actions.transfer(client, Wallet.create().address, 10**28)
+
+
+@pytest.mark.parametrize("contract", ["Stablecoin", "LegacyToken"])
+def test_a_token_without_permits_has_no_forwarder(contract: str, anvil: LocalChain, tmp_path: Path) -> None:
+    assert find_forwarding(network_with(contract, anvil, tmp_path)) is None

@@ -64,7 +64,7 @@ def test_devnet_up_is_idempotent_and_lists_every_contract(home: Path, hydra: Com
     assert again.returncode == 0, again.stderr
     (shown,) = [event for event in map(json.loads, again.stdout.splitlines()) if event["event"] == "up"]
     assert shown["contracts"] == first.contracts
-    assert set(shown["contracts"]) == set(names()) - {"Factory", "DrandBeacon"}
+    assert set(shown["contracts"]) == set(names()) - {"Factory", "DrandBeacon", "Forwarder"}
 
 
 def test_devnet_up_warns_if_another_chain_is_configured(hydra: Command, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,13 +10,13 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from harness.scripted_browsers import JOB_ID, RATE, ScriptedBrowser, Served, SlowModel, served
+from harness.scripted_browsers import GATEWAY, JOB_ID, RATE, ScriptedBrowser, Served, SlowModel, served
 from harness.virtual_phones import invite
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.gateway.compute import routes
 from hydra_node.gateway.compute.pool import NOT_INVITED
-from hydra_node.gateway.protocol import result_digest
+from hydra_node.gateway.protocol import greeting_text, result_digest, session_text
 from hydra_node.p2p.tasks import in_background
 from tests.support.browser_job import program, samples
 
@@ -65,6 +65,18 @@ async def test_an_invited_browser_is_paid(scene: Scene) -> None:
     wage = account["samples"] * RATE * 9 // 10
     assert int(account["sending_wei"]) == wage > 0
     assert (await browser(2).account(*at))["sending_wei"] == "0"
+
+
+async def test_nobody_but_a_browser_names_its_payout_address(scene: Scene) -> None:
+    phone, wanted, other = scene.invited(), "0x" + "a" * 40, "0x" + "b" * 40
+    for signed, sent, is_replayed in [(None, other, False), (wanted, other, False), (other, other, True)]:
+        socket = await scene.http.ws_connect(f"{scene.gateway.url}/compute/socket/{JOB_ID}")
+        nonce = await socket.receive_str()
+        session = session_text(GATEWAY.address, JOB_ID, "0" * 32 if is_replayed else nonce, phone.address)
+        signature = phone.wallet.sign_message(greeting_text(session, signed))
+        await socket.send_json({"address": phone.address, "signature": f"0x{signature.hex()}", "payout": sent})
+        assert (await socket.receive(10)).data == routes.REJECTED
+    assert scene.gateway.ledger.recipient(phone.address) == phone.address
 
 
 async def test_a_stranger_is_told_to_ask_for_an_invitation(scene: Scene) -> None:

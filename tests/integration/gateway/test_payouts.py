@@ -81,6 +81,18 @@ def test_each_browser_is_paid_once_although_the_gateway_is_killed_twice(world: W
         assert {address: ledger.statement(address).account.paid for address in due} == due
 
 
+def test_pay_goes_to_the_payout_address(world: World) -> None:
+    world.fund("gateway")
+    client, (browser, payout, *_) = world.client("gateway"), SAMPLES
+    with BrowserLedger.opened(ledger_path(client, world.folder)) as ledger:
+        ledger.set_payout(browser, payout)
+        ledger.open_job(JOB, WageTerms(HYDRA, commission=0))
+        ledger.record(JOB, 0, GradientWork({browser: 3}))
+        ledger.close_job(JOB, 1, 1000 * HYDRA)
+    pay(client, world.folder)
+    assert [client.token.balance_of(each) for each in (browser, payout)] == [0, 3 * HYDRA]
+
+
 def test_a_job_on_another_deployment_does_not_pay_the_browsers_of_its_namesake(world: World) -> None:
     client = ChainClient(world.rpc, world.deployment)
     other = ChainClient(world.rpc, MagicMock(fingerprint="another"))

@@ -19,12 +19,17 @@ _snapshots: dict[str, TemporaryDirectory[str]] = {}
 
 @contextlib.contextmanager
 def deployed_chain(
-    folder: Path, parameters: Parameters, *, block_time: int = 1, chain_id: int = CHAIN_ID
+    folder: Path, parameters: Parameters, *, block_time: int = 1, chain_id: int = CHAIN_ID, kind: str = "embedded"
 ) -> Iterator[LocalChain]:
-    """Run an embedded chain with the contracts described in `folder / "deployment.json"`.
+    """Run a local chain with the contracts described in `folder / "deployment.json"`.
 
     With `block_time` 0, blocks are mined on demand, which suits tests that wait for no on-chain deadline.
     """
+    if kind != "embedded":  # only that one starts from a snapshot
+        with launch(ChainSpec(kind, block_time, chain_id), folder / "chain.log") as chain:
+            _deploy(chain, folder, parameters)
+            yield chain
+        return
     key = f"{parameters.profile} with {parameters.overrides} on {chain_id}"
     if key not in _snapshots:
         _snapshots[key] = _snapshot(parameters, chain_id)
@@ -39,8 +44,12 @@ def _snapshot(parameters: Parameters, chain_id: int) -> TemporaryDirectory[str]:
     snapshot = TemporaryDirectory(prefix="hydra-snapshot-")
     folder = Path(snapshot.name)
     spec = ChainSpec("embedded", block_time=0, chain_id=chain_id, data=folder / "chain")
-    with launch(spec, folder / "chain.log") as chain, TemporaryDirectory() as outbox:
-        rpc = Rpc(chain.rpc_url)
-        sender = Sender(rpc, Wallet.from_key(DEPLOYER_KEY), Path(outbox))
-        deploy(rpc, sender, folder / "deployment.json", parameters)
+    with launch(spec, folder / "chain.log") as chain:
+        _deploy(chain, folder, parameters)
     return snapshot
+
+
+def _deploy(chain: LocalChain, folder: Path, parameters: Parameters) -> None:
+    with TemporaryDirectory() as outbox:
+        rpc = Rpc(chain.rpc_url)
+        deploy(rpc, Sender(rpc, Wallet.from_key(DEPLOYER_KEY), Path(outbox)), folder / "deployment.json", parameters)

@@ -206,11 +206,12 @@ async def eventually(
     return found
 
 
-def running_world(folder: Path, *, block_time: int = 1, chain_id: int = CHAIN_ID, **parameters: int) -> Iterator[World]:
+def running_world(
+    folder: Path, *, block_time: int = 1, chain_id: int = CHAIN_ID, kind: str = "embedded", **parameters: int
+) -> Iterator[World]:
     """Yield a world on its own chain, and kill its validators afterward."""
-    with deployed_chain(
-        folder, Parameters("devnet", **{"appeal_seconds": 0, **parameters}), block_time=block_time, chain_id=chain_id
-    ) as chain:
+    settings = Parameters("devnet", **{"appeal_seconds": 0, **parameters})
+    with deployed_chain(folder, settings, block_time=block_time, chain_id=chain_id, kind=kind) as chain:
         rpc = Rpc(chain.rpc_url, chain_id=chain.chain_id)
         world = World(folder, chain, rpc, Deployment.load(folder / "deployment.json"), block_time)
         try:

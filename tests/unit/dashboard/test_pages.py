@@ -14,6 +14,7 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import (
     CampaignOpened,
+    Claimed,
     Committed,
     JobEnded,
     JobOpened,
@@ -65,6 +66,7 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
         "projection": held,
         "load": lambda *_: CachedDocument(),
         "wallets": {ADA: "ada"},
+        "balance_of": lambda _: 7 * HYDRA,
         "names": {},
         "computers": list,
         "kept_models": list,
@@ -129,3 +131,10 @@ def test_pages_serialize_amounts_as_strings() -> None:
     for page in (pages.overview, lambda view: pages.job_page(view, 1)):
         text = json.dumps(page(snapshot()))
         assert str(500 * HYDRA) not in text.replace(f'"{500 * HYDRA}"', ""), page
+
+
+def test_earnings_include_the_pay_for_data() -> None:
+    commit = make_event(Committed, job_id=1, submission_id=8, contributor=ADA, item_count=40, fee=0, invitation=ADA)
+    view = snapshot(commit, make_event(Claimed, job_id=1, account=ADA, amount=10 * HYDRA))
+    page = pages.describe_machine(view, MagicMock(trainers=[]))
+    assert [int(page[name]) // HYDRA for name in ("paid_wei", "data_wei", "balance_wei")] == [10, 10, 7]

@@ -328,6 +328,12 @@ async def test_a_class_behind_one_router_submits_at_once() -> None:
         assert await asyncio.gather(*signed) == [200] * 30
 
 
+async def test_a_refusal_names_the_invalid_item() -> None:
+    body = record(items.join([b"hello"])) + record(items.join([b"\xff"]))
+    async with serving(policy_of(text_view(200))) as (http, _):
+        assert (await (await http.post(UPLOAD, data=body)).text()).startswith("item 2 is not valid: column")
+
+
 async def test_a_damaged_upload_is_refused() -> None:
     one = record(items.join([b"hello"]))
     overlong = uploads.HEADER.pack(0, 2**32 - 1) + items.join([b"hello"])

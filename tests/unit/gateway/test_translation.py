@@ -13,7 +13,8 @@ from hydra_validator.scoring.rule import REASONS
 from scripts import page_words
 
 LICENSE = "You give it under the license {license}."
-NOT_SHOWN = {"Hydra submissions", "Commit", "Redeem", "Revoke", "Bearer ${person.secret}", "Only for this group"}
+SIGNED = {"Hydra submissions", "Commit", "Redeem", "Revoke", "Hydra forwarder", "Move", "Permit"}
+NOT_SHOWN = {*SIGNED, "Bearer ${person.secret}", "Only for this group"}
 
 
 def write(folder: Path, **fields: object) -> Path:

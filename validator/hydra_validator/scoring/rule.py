@@ -10,11 +10,12 @@ from typing import NamedTuple
 import numpy as np
 
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
+from hydra_node.protocol.campaigns.scores import FULL_SCORE
 from hydra_validator.scoring.rows import Integers, Mask, Values
 
 NAME = "hydra-score-9"
 """The name and version of the scoring rule, which reports state. Raise the version whenever scores change."""
-ORDINARY, BUCKETS = 32, 64
+ORDINARY, BUCKETS = FULL_SCORE, 64
 """The score that earns a campaign's price, and the best score, which only invited contributors reach."""
 _BENEFIT_OF_DOUBT = 6  # unchecked items that count as passed, so that two slips among three checked ones void nothing
 

@@ -7,6 +7,7 @@
   follows one job through its phases.
 - `plan` computes the contracts and their addresses. `deploy` creates them, and `verification` and `releases` check
   those that somebody else created.
+- `forwarder` moves the tokens of an account that has no ether.
 - `lost_transactions` sends again what a host has lost by restoring a backup.
 
 This package may import all of `chain` except `rewards`.

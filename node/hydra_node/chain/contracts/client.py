@@ -131,10 +131,10 @@ class ChainClient:
         """
         return text if self.rpc.host_key is None else ""
 
-    def send(self, call: ContractCall, *, key: str | None = None) -> Receipt:
-        """Send an encoded contract call as a transaction, and wait until it is mined. Raises like `Sender.send`."""
+    def send(self, call: ContractCall, *, key: str | None = None, is_capped: bool = False) -> Receipt:
+        """Send an encoded contract call as a transaction, and wait until it is mined, as `Sender.send` does."""
         with explain_reverts(lambda: self.currency):
-            return require_sender(self.sender, "this operation").send(call, key=key)
+            return require_sender(self.sender, "this operation").send(call, key=key, is_capped=is_capped)
 
     def operation(self) -> AbstractContextManager[object]:
         """Return a context within which transactions can be repeated after a crash without being executed twice.

@@ -1,4 +1,4 @@
-"""Read the symbol and decimals of a network's token. It may be any ERC-20 contract, so its answers are untrusted."""
+"""Read the symbol, decimals and permits of a network's token. It may be any ERC-20, so its answers are untrusted."""
 
 from eth_abi.abi import decode
 from eth_abi.exceptions import DecodingError
@@ -8,6 +8,7 @@ from hydra_node.chain.abi.reverts import revert_data
 from hydra_node.chain.amounts import SYMBOL, Currency
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.wallet.signatures import domain_separator
 from hydra_node.errors import HydraError
 
 MAX_DECIMALS = 36
@@ -17,6 +18,7 @@ UNNAMED = "tokens"
 That is the case if the symbol is missing, is unsafe to print, or imitates the coin that pays for gas, such as "ETH".
 """
 _GAS_UNITS = ("eth", "ether", "gwei", "wei")
+_PERMIT_VERSIONS = ("1", "2")  # of OpenZeppelin's tokens, and of USDC
 _WORD_BYTES = 32
 _MAX_TEXT_BYTES = 1024
 
@@ -52,12 +54,23 @@ def read_text(rpc: Rpc, token: str, function: str) -> str:
         return ""
 
 
+def read_permit_domain(rpc: Rpc, token: str) -> dict[str, str | int] | None:
+    """Return the EIP-712 domain of the permits (EIP-2612) of the ERC-20 at `token`, or None if it has none."""
+    separator, name = _ask(rpc, token, "DOMAIN_SEPARATOR"), read_text(rpc, token, "name")
+    candidates: list[dict[str, str | int]] = [
+        {"name": name, "version": version, "chainId": rpc.chain_id, "verifyingContract": token}
+        for version in _PERMIT_VERSIONS
+    ]
+    return next((each for each in candidates if domain_separator(each) == separator), None)
+
+
 def _ask(rpc: Rpc, token: str, function: str) -> bytes:
     """Return a getter's raw answer, which is empty if it reverts."""
     call = {"to": token, "data": "0x" + encode_call("HydraToken", function, ()).hex()}
     try:
         return bytes.fromhex(rpc.request("eth_call", call, "latest").removeprefix("0x"))
     except RpcError as error:
-        if revert_data(error) is None:
+        # An old contract fails with an invalid opcode or jump, which nodes do not call a revert.
+        if revert_data(error) is None and not error.matches(("opcode", "jump")):
             raise
         return b""

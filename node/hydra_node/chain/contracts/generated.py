@@ -50,6 +50,13 @@ class DrandBeacon(Contract):
         return self.view("verify", round_, signature)
 
 
+class Forwarder(Contract):
+    NAME = "Forwarder"
+
+    def nonces(self, owner: str) -> int:
+        return self.view("nonces", owner)
+
+
 class HydraToken(Contract):
     NAME = "HydraToken"
 
@@ -61,6 +68,9 @@ class HydraToken(Contract):
 
     def balance_of(self, account: str) -> int:
         return self.view("balanceOf", account)
+
+    def nonces(self, owner: str) -> int:
+        return self.view("nonces", owner)
 
     def total_supply(self) -> int:
         return self.view("totalSupply")

@@ -145,11 +145,15 @@ def contracts_of(factory: str, values: Values) -> list[PlannedContract]:
             continue
         arguments = b"".join(_encode(known[argument]) for argument in step["arguments"])
         code = bytes.fromhex(artifacts.load(name).bytecode.removeprefix("0x")) + arguments
-        digest = keccak(b"\xff" + to_canonical_address(factory) + bytes(32) + keccak(code))  # EIP-1014
-        address = to_checksum_address(digest[-20:])
+        address = create2_address(factory, code)
         known[step.get("serves_as", name)] = address
         contracts.append(PlannedContract(name, address, code, tuple(step["controllers"])))
     return contracts
+
+
+def create2_address(factory: str, code: bytes) -> str:
+    """Return the address at which the contract at `factory` creates a contract from this creation `code` (EIP-1014)."""
+    return to_checksum_address(keccak(b"\xff" + to_canonical_address(factory) + bytes(32) + keccak(code))[-20:])
 
 
 def addresses_of(factory: str, values: Values) -> dict[str, str]:

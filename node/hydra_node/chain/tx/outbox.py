@@ -254,6 +254,10 @@ class Outbox:
         found = self._select("key = ? AND state NOT IN ('failed', 'replaced')", key)
         return found[0] if found else None
 
+    def has_reverted(self, key: str) -> bool:
+        """Return whether a transaction with this idempotency `key` has reverted in a final block, and so cost gas."""
+        return bool(self._select("key = ? AND state = 'failed'", key))
+
     def by_nonce(self, nonce: int) -> list[OutboxEntry]:
         return self._select("nonce = ?", nonce)
 

@@ -235,7 +235,9 @@ class Sender:
         """
         return lock_account(self._allowances, self.address, ALLOWANCE_SECONDS, self._rpc.outages)
 
-    def send(self, call: ContractCall, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
+    def send(
+        self, call: ContractCall, *, key: str | None = None, timeout: float = TIMEOUT, is_capped: bool = False
+    ) -> Receipt:
         """Simulate a contract call, send it as a transaction, and wait until it is mined.
 
         Args:
@@ -243,6 +245,7 @@ class Sender:
             key: An idempotency key. Reusing it, even from a later process, resumes the existing transaction. Without a
                 key, an identical call is resumed if its outcome was never reported.
             timeout: The seconds to wait for the outcome. A daemon, which outlasts any outage, then warns and waits on.
+            is_capped: Whether the call's `gas` is also the most that it may use, as when it runs a stranger's code.
 
         Returns:
             The receipt of the successful transaction.
@@ -254,7 +257,7 @@ class Sender:
             TransactionStatusUnknownError: It was signed but has no outcome yet. Repeat the call to resume it.
         """
         with self.batch() as batch:
-            self.submit(batch, self._prepare(call, key), key=key)
+            self.submit(batch, self._prepare(call, key, is_capped=is_capped), key=key)
             return self.wait(batch, timeout=timeout)[0]
 
     def send_all(self, calls: Sequence[ContractCall], *, timeout: float = TIMEOUT) -> list[Receipt]:
@@ -463,7 +466,7 @@ class Sender:
         with lock, self.outbox.new_owner() as owner:
             yield resend
 
-    def _prepare(self, call: ContractCall, key: str | None) -> ContractCall:
+    def _prepare(self, call: ContractCall, key: str | None, *, is_capped: bool = False) -> ContractCall:
         """Return the call with its gas limit. An earlier transaction is not simulated, since it may have been mined."""
         with self._locked():
             earlier = self._find_earlier(call, key)
@@ -471,7 +474,10 @@ class Sender:
                 return replace(call, gas=earlier.call.gas)
             if earlier is not None:
                 self.outbox.mark_reported([earlier.number])  # it had no effect, so the call can be sent again
-        return replace(call, gas=simulate(self._rpc, self.address, call))
+        gas = simulate(self._rpc, self.address, call)
+        if is_capped and gas > (self._with_data_gas(call).gas or 0):
+            raise RevertedError(call.title, "OutOfGas", {}, f"it needs more than {call.gas:,} gas")
+        return replace(call, gas=gas)
 
     def _find_earlier(self, call: ContractCall, key: str | None) -> OutboxEntry | None:
         """Return the transaction that this call repeats, if any. The caller must hold the account lock."""

@@ -1,6 +1,6 @@
-"""Recover the address that signed a personal message (EIP-191) or typed data (EIP-712)."""
+"""Build typed data (EIP-712), and recover the address that signed that or a personal message (EIP-191)."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import hydra_node.chain.preload
@@ -13,6 +13,31 @@ from eth_utils.exceptions import ValidationError
 SIGNATURE_BYTES = 65
 _CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141  # of secp256k1
 _RECOVERY_IDS = (27, 28)
+_DOMAIN = {"name": "string", "version": "string", "chainId": "uint256", "verifyingContract": "address"}
+
+
+def typed_data(domain: Mapping[str, object], primary: str, fields: Sequence[tuple[str, str, object]]) -> dict[str, Any]:
+    """Return a full EIP-712 message, as a wallet signs it.
+
+    Args:
+        domain: The values of "name", "version", "chainId" and "verifyingContract".
+        primary: The name of the message's type.
+        fields: The name, Solidity type and value of each of the message's fields.
+    """
+    return {
+        "types": {
+            "EIP712Domain": [{"name": name, "type": kind} for name, kind in _DOMAIN.items()],
+            primary: [{"name": name, "type": kind} for name, kind, _ in fields],
+        },
+        "primaryType": primary,
+        "domain": dict(domain),
+        "message": {name: value for name, _, value in fields},
+    }
+
+
+def domain_separator(domain: Mapping[str, object]) -> bytes:
+    """Return the EIP-712 hash of a `domain`, which a contract reports as its DOMAIN_SEPARATOR."""
+    return bytes(encode_typed_data(full_message=typed_data(domain, "Empty", [])).header)
 
 
 def recover_signer(message: bytes, signature: bytes) -> str | None:

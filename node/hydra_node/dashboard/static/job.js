@@ -92,6 +92,7 @@ function campaign(page, tasks, group) {
   part("model", page.groups, () => (!isHosted() || page.has_wants) && page.groups.length > 1 && groups(page.groups));
   if (!isHosted()) {
     const review = h("a", { class: "button", href: `#review/${number}` }, "Review the data");
+    part("audits", page.pay, () => page.pay && payForData(page.pay));
     return part("actions", canReview, () => canReview && buttonBar(review));
   }
   const actionData = [isOpen, canReview, page.can_change, page.items > 0, tasks[`dataset-${number}`]];
@@ -149,7 +150,24 @@ function paidOrCollected(page) {
   return [
     tile("Submissions", count(page.count)),
     tile("Awarded", amount(page.awarded_wei), ["of ", amount(page.reward_wei)]),
+    tile("Validators' fee", amount(page.validator_fee_wei), "from the reward"),
+    page.refunded_wei && tile("Refunded", amount(page.refunded_wei), "the rest of the reward"),
+    tile("Opening fee", amount(page.opening_fee_wei), "besides the reward"),
   ];
+}
+
+function payForData({ contributors, others }) {
+  const columns = [
+    ["Contributor", (who) => account(who.name, who.account)],
+    ["Accepted", (who) => `${count(who.accepted)} of ${count(who.submitted)}`, "number"],
+    ["Earned", (who) => amount(who.earned_wei), "number"],
+    ["Claimed", (who) => amount(who.claimed_wei), "number"],
+  ];
+  return panel(
+    "Pay for data",
+    table("Pay by contributor", columns, contributors),
+    others > 0 && hint(`${count(others)} more contributors have earned no more than these.`),
+  );
 }
 
 /** Say what a certificate shows. Validators draw steps in secret, so nobody else knows which ones they have replayed. */

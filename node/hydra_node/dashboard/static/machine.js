@@ -29,7 +29,8 @@ function state(trainer) {
 
 function totals(page) {
   return tileList(
-    tile("Earned", amount(page.paid_wei), "paid to your wallet"),
+    tile("Earned", amount(page.paid_wei), ["of which ", amount(page.data_wei), " for data"]),
+    tile("Balance", amount(page.balance_wei), "in this computer's wallets"),
     tile("Pending", amount(page.pending_wei), "until validators confirm it"),
     tile("Jobs", count(page.job_count), "joined so far"),
     tile("Starts at login", page.starts_at_login ? "Yes" : "No"),

@@ -315,11 +315,14 @@ class ComputeService:
             if hello.type is not WSMsgType.TEXT:
                 raise protocol.InvalidMessageError("expected a greeting")
         async with self._greeting_turn:
-            tab_key = protocol.read_hello(hello.data, gateway, job_id, nonce)
+            greeting = protocol.read_hello(hello.data, gateway, job_id, nonce)
+            tab_key = greeting.address
             # On a host's page, the person answers for the tab. A banned person could otherwise return with a new key.
             account = connection.person.account.lower() if connection.person else tab_key
             if not await asyncio.to_thread(self._ledger.invited, [account]):
                 return REJECTED, NOT_INVITED
+            if not connection.person:
+                await asyncio.to_thread(self._ledger.set_payout, account, greeting.payout or "")
         browser = connection.browser = _browser(account, tab_key, connection)
         pool.connect(browser)
         session = protocol.session_text(gateway, job_id, nonce, tab_key)

@@ -5,5 +5,7 @@ routes that describe campaigns, `previews` renders their examples and prompts, a
 sends. `parts` joins an upload that arrives in several requests.
 
 A public gateway adds `routes`, where visitors sign their uploads, and `budget`, which limits what strangers can make it
-spend. A host's page adds the package `gateway.people` instead.
+spend. `accounts` shows what an address has submitted and earned, and `moves` sends that pay on without ether.
+
+A host's page adds the package `gateway.people` instead.
 """

@@ -6,13 +6,14 @@ The gateway never has a visitor's key. So an upload first becomes an unsigned dr
 the visitor has signed its commitment.
 """
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from hydra_node.chain.addresses import ZERO_ADDRESS
-from hydra_node.chain.bindings.events import BondSettled, Invited
+from hydra_node.chain.bindings.events import BondSettled, Committed, Invited
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.tx.fees import market_fees
@@ -22,7 +23,9 @@ from hydra_node.gateway.data.relayer import DAY_SECONDS, RelayedSubmission, Rela
 from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.budget_queue import free_items, intake_of
+from hydra_node.protocol.claims import claimed_by
 from hydra_node.roles.contributor.admission import (
+    Admission,
     commit_authorization,
     find_admission,
     redemption_message,
@@ -106,7 +109,7 @@ def admit(budget: ResourceAmounts, charges: Sequence[BudgetCharge], new: BudgetC
         used = Counter[str]()
         for each in charges:
             used[each.subnet] += each.cost[index]
-        if not fits_share(used, new.subnet, new.cost[index], budget[index]):
+        if new.cost[index] and not fits_share(used, new.subnet, new.cost[index], budget[index]):
             raise RelayRefusedError(
                 f"your network has used its share of the gateway's {resource} budget", remedy="tell its operator"
             )
@@ -153,6 +156,7 @@ class BudgetedRelayer(Relayer):
         self._allowed = campaigns
         self._owed = owed
         self._charges: dict[str, BudgetCharge] = {}  # as of each submission's last turn; they only fall with time
+        self._gas_charges: dict[str, tuple[int, BudgetCharge]] = {}  # for other transactions, with their times
 
     def _offered(self, campaigns: list[int]) -> list[int]:
         """Return the campaigns with the largest rewards.
@@ -170,7 +174,60 @@ class BudgetedRelayer(Relayer):
         super()._forget(key)
         self._charges.pop(key, None)
 
+    def paid_for_data(self, account: str) -> int:
+        """Return the wei that `account` was paid by the campaigns to which it has submitted through this gateway."""
+        commits = self._history.find(Committed, contributor=account)
+        campaigns = {each.job_id for each in commits if each.payer == self.client.address}
+        if any(each.payer != self.client.address for each in commits):  # anybody may send a signed commitment first
+            campaigns |= {each.campaign for each in self.submissions.values() if each.account == account}
+        return sum(claimed_by(self._history, campaign, account) for campaign in campaigns)
+
+    # Gas for transactions that belong to no submission. Amounts are in wei of ether.
+
+    def require_gas(self, subnet: str, gas: int) -> None:
+        """Raise RelayRefusedError unless the budget and the wallet have this much gas for an IP subnet. Blocking."""
+        self._require_funds(BudgetCharge(subnet, ResourceAmounts(0, gas, 0), gas))
+
+    def reserve_gas(self, key: str, subnet: str, gas: int) -> None:
+        """Do `require_gas` and `charge_gas` in one step, so that concurrent requests cannot exceed the budget."""
+        with self._admission:
+            self.require_gas(subnet, gas)
+            self.charge_gas(key, subnet, gas, self.now)
+
+    def charge_gas(self, key: str, subnet: str, gas: int, time: int) -> None:
+        """Count the transaction `key` against an IP subnet's share of the budget, for a day from the chain `time`."""
+        if self.now < time + DAY_SECONDS:
+            self._gas_charges[key] = time, BudgetCharge(subnet, ResourceAmounts(0, gas, 0))
+
+    def release_gas(self, key: str) -> None:
+        """Take back the charge for a transaction that was not sent after all."""
+        self._gas_charges.pop(key, None)
+
     # Admission. These methods block.
+
+    def affordable_items(self, campaign: int, admission: Admission, subnet: str) -> int:
+        """Return for how many of the items that a campaign admits the gateway would now pay, before anybody types them.
+
+        Raises:
+            RelayRefusedError: The gateway would not pay even for the smallest submission.
+        """
+        invitation = admission.invitation.key if admission.invitation else ZERO_ADDRESS
+
+        def check(count: int) -> None:
+            opening = (b"", count, "", b"", b"")
+            self._with_costs(RelayedSubmission(*opening, "", campaign, "", count, self.now, subnet, invitation))
+
+        def is_refused(count: int) -> bool:
+            try:
+                check(count)
+            except RelayRefusedError:
+                return True
+            return False
+
+        if not is_refused(admission.room):
+            return admission.room
+        check(admission.min_items)
+        return bisect_left(range(admission.room), True, lo=admission.min_items, key=is_refused) - 1
 
     def draft(
         self, campaign: int, found: Sequence[items.Item], *, account: str, subnet: str, redemption: bytes = b""
@@ -232,22 +289,37 @@ class BudgetedRelayer(Relayer):
 
     def _admit(self, new: RelayedSubmission) -> RelayedSubmission:
         """Check that the campaign, the budget and the wallet allow a submission, and return it with its costs."""
-        client = self.client
         if not self._is_open(new.campaign):
             raise RelayRefusedError(f"campaign {new.campaign} has closed")
-        active = filter(None, map(self.submissions.get, list(self._active)))
-        queued = [each for each in active if self._stage(each) is RelayStage.QUEUED]
+        queued = self._queued()
         if any(each.account == new.account for each in queued):  # both signatures would have the same nonce
             raise RelayRefusedError("your last submission is still being sent", remedy="try again in a moment")
+        in_use = {each.invitation for each in queued if each.campaign == new.campaign} - {ZERO_ADDRESS}
+        if new.invitation in in_use:
+            raise RelayRefusedError("the invitation is being used by another account")
+        return self._with_costs(new)
+
+    def _queued(self) -> list[RelayedSubmission]:
+        active = filter(None, map(self.submissions.get, list(self._active)))
+        return [each for each in active if self._stage(each) is RelayStage.QUEUED]
+
+    def _with_costs(self, new: RelayedSubmission) -> RelayedSubmission:
+        """Return a submission with its fee and gas, or raise RelayRefusedError if the gateway would not pay those."""
+        queued = self._queued()
         fee = self._max_fee(new, [each for each in queued if each.campaign == new.campaign])
-        new = replace(new, max_fee=fee, gas=SUBMISSION_GAS * market_fees(client.rpc).limit)
-        charges = list(self._charges.values())
-        admit(self._budget, charges, self._charge(new, RelayStage.QUEUED))
-        ether = client.rpc.balance_of(client.address)
-        tokens = client.token.balance_of(client.address) - self._owed()
-        if tokens < self._deposits([*queued, new]) or ether < new.gas + sum(each.reserved_gas for each in charges):
-            raise RelayRefusedError("the gateway's wallet is short of tokens or ether", remedy="tell its operator")
+        new = replace(new, max_fee=fee, gas=SUBMISSION_GAS * market_fees(self.client.rpc).limit)
+        self._require_funds(self._charge(new, RelayStage.QUEUED), self._deposits([*queued, new]))
         return new
+
+    def _require_funds(self, new: BudgetCharge, deposits: int = 0) -> None:
+        """Check that the budget has room for a charge, and that the wallet can pay it and `deposits` wei of tokens."""
+        client = self.client
+        recent = [charge for time, charge in list(self._gas_charges.values()) if self.now < time + DAY_SECONDS]
+        charges = [*self._charges.values(), *recent]
+        admit(self._budget, charges, new)
+        lacks_tokens = deposits and client.token.balance_of(client.address) - self._owed() < deposits
+        if lacks_tokens or client.rpc.balance_of(client.address) < sum(each.reserved_gas for each in (*charges, new)):
+            raise RelayRefusedError("the gateway's wallet is short of tokens or ether", remedy="tell its operator")
 
     def _max_fee(self, new: RelayedSubmission, ahead: Sequence[RelayedSubmission]) -> int:
         """Return the wei to offer for a submission that follows the queued ones `ahead`, or raise RelayRefusedError."""
@@ -258,8 +330,6 @@ class BudgetedRelayer(Relayer):
         if not has_room or taken.submissions + len(ahead) >= terms.max_submissions:
             raise RelayRefusedError(f"campaign {new.campaign} is full")
         invited = new.invitation != ZERO_ADDRESS
-        if invited and any(each.invitation == new.invitation for each in ahead):
-            raise RelayRefusedError("the invitation is being used by another account")
         uninvited = sum(each.item_count for each in (*ahead, new) if each.invitation == ZERO_ADDRESS)
         if not invited and uninvited > free_items(self._history, new.campaign):
             raise RelayRefusedError("others came first, and the budget no longer covers all of these items")

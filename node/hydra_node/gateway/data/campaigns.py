@@ -12,7 +12,6 @@ from typing import IO, Annotated, Any, TypeVar
 import msgspec
 from aiohttp import web
 
-from hydra_node.chain.bindings.events import Committed, Revoked
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.datasets import items
 from hydra_node.gateway.data import uploads
@@ -76,13 +75,8 @@ class CampaignApi(ABC):
             web.post("/data/parts", self._upload_part),
             web.post("/data/submissions", self._finish_upload),
             web.get("/data/submissions/{id}", self._status),
-            web.get("/data/accounts/{account}", self._account),
             web.post("/data/withdrawals", self._withdraw),
         ]
-
-    @abstractmethod
-    def _account_of(self, request: web.Request) -> str:
-        """Return the account whose submissions a request may list."""
 
     @abstractmethod
     def _reader(self, request: web.Request, campaign: int) -> tuple[str, PromptAssignment]:
@@ -141,10 +135,10 @@ class CampaignApi(ABC):
             "groups": [row._asdict() for row in campaign_coverage(policy)[: len(policy.wants) + MAX_SHOWN_CLASSES]],
             "max_items": uploads.max_items(policy),
             "items_wanted": policy.wanted_items(job.reward - job.validator_fee),
-            "items_submitted": intake_of(history, campaign).items,
+            "items_submitted": intake_of(history, campaign).live_items,
             "pay_seconds": self._relayer.pay_seconds(campaign),
             "price_wei": str(policy.price_wei),
-            "seconds": self._relayer.commit_end(campaign) - self._relayer.now,
+            "seconds": self._relayer.open_seconds(campaign),
         }
 
     async def _examples(self, request: web.Request) -> web.StreamResponse:
@@ -208,26 +202,6 @@ class CampaignApi(ABC):
         if submission is None:
             raise web.HTTPNotFound(text="The gateway has no record of this submission.")
         return web.json_response(self._relayer.status(submission))
-
-    async def _account(self, request: web.Request) -> web.StreamResponse:
-        """List an account's submissions through this gateway."""
-        account = self._account_of(request)
-        client = self._relayer.client
-
-        def describe() -> list[dict[str, Any]]:
-            return [
-                {
-                    "campaign": each.job_id,
-                    "commitment": f"0x{each.commitment.hex()}",
-                    "item_count": each.item_count,
-                    "time": each.timestamp,
-                    "withdrawn": bool(client.history.find(Revoked, submission_id=each.submission_id)),
-                }
-                for each in client.history.find(Committed, contributor=account, payer=client.address)
-            ]
-
-        async with self._readers:
-            return web.json_response(await asyncio.to_thread(describe))
 
 
 async def _read_list(request: web.Request, kind: type[T]) -> T:

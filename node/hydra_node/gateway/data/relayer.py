@@ -21,6 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from enum import StrEnum, auto
 from functools import partial
+from pathlib import Path
 from typing import Any, Self
 
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
@@ -29,11 +30,13 @@ from hydra_node.chain.bindings.base import E
 from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Lot
 from hydra_node.chain.contracts import actions, lifecycle
+from hydra_node.chain.contracts.base import require_sender
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind, State
+from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards import NO_ROOT, RewardTree, claim
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_typed_data_signer
@@ -53,7 +56,7 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompt_assignment import fetch_answer_counts
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.schedule import expected_pay_at
-from hydra_node.protocol.campaigns.scores import Scores
+from hydra_node.protocol.campaigns.scores import FULL_SCORE, Scores
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.protocol.terms import finality_seconds
@@ -101,6 +104,37 @@ class RelayStage(StrEnum):
 
 
 _LOST = (RelayStage.FAILED, RelayStage.MISSED, RelayStage.REVOKED)  # the same items may then be submitted again
+
+
+def stage_after(history: EventStore, commit: Committed) -> RelayStage:
+    """Return how far a submission has come since the event with which it was committed on the chain."""
+    if history.find(Revoked, submission_id=commit.submission_id, deferred=False):
+        return RelayStage.REVOKED
+    if not history.find(Revealed, submission_id=commit.submission_id):
+        return RelayStage.COMMITTED if is_queued(history, commit) else RelayStage.MISSED
+    if final_result(history, commit.job_id):
+        return RelayStage.SCORED
+    return RelayStage.UNSCORED if lifecycle.job_state(history, commit.job_id).ended_at else RelayStage.REVEALED
+
+
+def describe_result(history: EventStore, scores: Scores, commit: Committed) -> dict[str, Any]:
+    """Describe as JSON the verdicts on a submission's items, and how its pay follows from the campaign's price."""
+    entry = scores.of(commit.submission_id)
+    names = dict(enumerate(scores.reasons))
+    price = campaign_terms(history, commit.job_id).price
+    amounts = {"amount": entry.amount, "price": price, **entry.breakdown(price)._asdict()}
+    return {
+        "fault": entry.fault,
+        "scores": list(entry.buckets),
+        "full_score": FULL_SCORE,
+        "reasons": [names.get(reason, "") for reason in entry.reasons],
+        **{f"{name}_wei": str(wei) for name, wei in amounts.items()},
+    }
+
+
+def records_folder(host: Host, client: ChainClient, kind: str) -> Path:
+    """Return the folder for a gateway's records of one `kind`. Each deployment has its own, since IDs overlap."""
+    return host.directory / kind / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,8 +203,7 @@ class Relayer:
         self.client = client
         self._history = client.history
         self._host = host
-        name = f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
-        self._store = SecretStore(host.directory / "relayed" / name)
+        self._store = SecretStore(records_folder(host, client, "relayed"))
         self.submissions: dict[str, RelayedSubmission] = {}
         self._policies = DocumentCache(host.ipfs)
         self._results = DocumentCache(host.ipfs)  # apart, so that strangers' unavailable policies delay no pay
@@ -249,6 +282,14 @@ class Relayer:
         """Return the chain time, in Unix seconds, at which a campaign stops taking submissions."""
         return lifecycle.job_state(self._history, campaign).work_end
 
+    def open_seconds(self, campaign: int) -> int:
+        """Return for how many more seconds the gateway takes uploads for a campaign."""
+        return self.commit_end(campaign) - CLOSING_SECONDS - self.now
+
+    def will_claim(self, campaign: int, account: str) -> bool:
+        """Return whether the gateway has yet to claim what a campaign pays to `account`."""
+        return account in self._unpaid.get(campaign, ())
+
     def pay_seconds(self, campaign: int) -> int | None:
         """Estimate the seconds from now until a campaign pays its contributors.
 
@@ -268,18 +309,11 @@ class Relayer:
             "pay_seconds": self.pay_seconds(submission.campaign),
         }
         result = self._result(submission.campaign)
-        if stage is RelayStage.SCORED and result:
-            scores, _ = result
-            entry = scores.of(self._number(submission))
-            names = dict(enumerate(scores.reasons))
-            status |= {
-                "fault": entry.fault,
-                "scores": list(entry.buckets),
-                "reasons": [names.get(reason, "") for reason in entry.reasons],
-                "amount_wei": str(entry.amount),
-                "currency": asdict(self.client.currency),
-                "paid": submission.account not in self._unpaid[submission.campaign],
-            }
+        commit = self._commit_event(submission)
+        if stage is RelayStage.SCORED and result and commit:
+            status |= describe_result(self._history, result[0], commit)
+            status["currency"] = asdict(self.client.currency)
+            status["paid"] = not self.will_claim(submission.campaign, submission.account)
         return status
 
     def _offered(self, campaigns: list[int]) -> list[int]:
@@ -289,7 +323,7 @@ class Relayer:
     def _is_open(self, campaign: int) -> bool:
         job = lifecycle.job_state(self._history, campaign)
         is_active = job.state == State.ACTIVE and not job.canceled_at
-        return is_active and self.now + CLOSING_SECONDS < self.commit_end(campaign)
+        return is_active and self.open_seconds(campaign) > 0
 
     def _commit_event(self, each: RelayedSubmission, *, final: bool = False) -> Committed | None:
         """Return the event with which a submission was committed on the chain, if any.
@@ -312,18 +346,11 @@ class Relayer:
         return self._history.find(kind, submission_id=self._number(submission))
 
     def _stage(self, submission: RelayedSubmission) -> RelayStage:
+        if committed := self._commit_event(submission):
+            return stage_after(self._history, committed)
         job = lifecycle.job_state(self._history, submission.campaign)
-        committed = self._commit_event(submission)
-        if committed is None:
-            is_late = job.ended_at or self.now >= self.commit_end(submission.campaign)
-            return RelayStage.FAILED if is_late or submission.id in self._commit_errors else RelayStage.QUEUED
-        if any(not event.deferred for event in self._events(Revoked, submission)):
-            return RelayStage.REVOKED
-        if not self._events(Revealed, submission):
-            return RelayStage.COMMITTED if is_queued(self._history, committed) else RelayStage.MISSED
-        if final_result(self._history, submission.campaign):
-            return RelayStage.SCORED
-        return RelayStage.UNSCORED if job.ended_at else RelayStage.REVEALED
+        is_late = job.ended_at or self.now >= job.work_end
+        return RelayStage.FAILED if is_late or submission.id in self._commit_errors else RelayStage.QUEUED
 
     def _result(self, campaign: int) -> tuple[Scores, RewardTree | None] | None:
         result = final_result(self._history, campaign)
@@ -412,8 +439,12 @@ class Relayer:
             )
         number = own[0].submission_id
         if is_queued(self._history, own[0]) and not self._history.find(Revoked, submission_id=number):
+            key = f"revoke-{number}-{commitment.hex()}"
+            # An account with code of its own (EIP-7702) can pass the simulation and then fail, again and again.
+            if require_sender(self.client.sender, "a withdrawal").outbox.has_reverted(key):
+                raise RelayRefusedError("this withdrawal has failed on the chain", remedy="use the command line")
             call = self.client.submissions.call("revokeFor", number, signature, gas=REVOKE_GAS)
-            self.client.send(call, key=f"revoke-{number}-{commitment.hex()}")
+            self.client.send(call, key=key, is_capped=True)
             self._history.refresh()
             self._active.update(relayed.values())  # so that its data is erased at once
 
@@ -556,7 +587,7 @@ class Relayer:
         try:
             terms = (each.lot, each.max_fee, self.commit_end(each.campaign), self._signature(each))
             call = self.client.submissions.call("commitFor", each.campaign, each.account, *terms, gas=COMMIT_GAS)
-            self.client.send(call, key=f"commit-{each.id}")
+            self.client.send(call, key=f"commit-{each.id}", is_capped=True)
         except (RevertedError, RelayRefusedError) as error:
             log.warning("campaign %d: failed to commit for %s: %s", each.campaign, each.account, error)
             self._history.refresh()

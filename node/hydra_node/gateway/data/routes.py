@@ -22,7 +22,7 @@ from hydra_node.gateway.data.budget import BudgetedRelayer, UnsignedUpload, fits
 from hydra_node.gateway.data.campaigns import CampaignApi, CampaignNumber, Commitment, read_chunks
 from hydra_node.protocol.campaigns.invitations import keys_used_by
 from hydra_node.protocol.campaigns.prompt_assignment import PromptAssignment, assignment_of
-from hydra_node.roles.contributor.admission import find_admission
+from hydra_node.roles.contributor.admission import Admission, find_admission
 from hydra_node.web.server import client_key, parse_query
 
 MAX_BUFFERED_BYTES = 256 * 2**20
@@ -30,6 +30,9 @@ MAX_BUFFERED_BYTES = 256 * 2**20
 MAX_PER_SUBNET = 4
 """How many uploads and withdrawals of one IP subnet are served at once. The others wait, as when a class taps Submit.
 """
+ALLOWANCE_SECONDS = 15.0
+"""For how long the gateway remembers what it would pay for. Pages poll, and finding that out takes several requests."""
+MAX_ALLOWANCES = 4096
 UPLOAD_SECONDS = DRAFT_SECONDS = 300.0
 Signature = Annotated[str, msgspec.Meta(pattern=r"\A0x([0-9a-fA-F]{130})?\Z")]
 
@@ -89,11 +92,14 @@ class PublicDataApi(CampaignApi):
 
     Args:
         relayer: Submits an upload to its campaign once the visitor has signed it, at the gateway's expense.
+        public_rpc: The URL of an endpoint of the chain that visitors' wallets may use, if there is one.
     """
 
-    def __init__(self, relayer: BudgetedRelayer) -> None:
+    def __init__(self, relayer: BudgetedRelayer, public_rpc: str = "") -> None:
         super().__init__(relayer)
         self._budgeted = relayer
+        self._public_rpc = public_rpc
+        self._allowances = TTLCache[str, dict[object, int | str]](MAX_ALLOWANCES, ALLOWANCE_SECONDS)  # by subnet
         self._drafts = TTLCache[str, UnsignedUpload](MAX_BUFFERED_BYTES, DRAFT_SECONDS, getsizeof=_footprint)
         self._turns = WeakValueDictionary[str, asyncio.Semaphore]()  # of the subnets with requests in progress
         self._buffered: Counter[str] = Counter()
@@ -102,8 +108,8 @@ class PublicDataApi(CampaignApi):
         """Return the HTTP routes under /data/, including the one through which a visitor signs an upload."""
         return [*super().routes(), web.post("/data/submissions/{id}", self._sign)]
 
-    def _account_of(self, request: web.Request) -> str:
-        return parse_address(request.match_info["account"])  # all submissions are public on the chain
+    def _describe_chain(self) -> dict[str, Any]:
+        return super()._describe_chain() | {"token": self._relayer.client.token.address, "public_rpc": self._public_rpc}
 
     def _reader(self, request: web.Request, campaign: int) -> tuple[str, PromptAssignment]:
         account, link_key = parse_query(request, AdmissionQuery).addresses()
@@ -113,6 +119,18 @@ class PublicDataApi(CampaignApi):
         account, link_key = parse_query(request, AdmissionQuery).addresses()
         history, campaign = self._relayer.client.history, int(request.match_info["campaign"])
         policy = self._relayer.open_campaigns().get(campaign)
+        subnet = client_key(request)
+        known = self._allowances.setdefault(subnet, {})
+
+        def allowance(found: Admission) -> int | str:
+            """Return the number of items that the gateway would pay for, or why it would pay for none."""
+            key = (campaign, found.invitation and found.invitation.key, found.room)
+            if key not in known:
+                try:
+                    known[key] = self._budgeted.affordable_items(campaign, found, subnet)
+                except uploads.RelayRefusedError as error:
+                    known[key] = str(error)
+            return known[key]
 
         def describe() -> dict[str, Any]:
             try:
@@ -121,10 +139,13 @@ class PublicDataApi(CampaignApi):
                 # Whoever has used its link up has finished, and needs no remedy.
                 has_finished = link_key in keys_used_by(history, campaign, account)
                 return {"invited": True, "room": 0} if has_finished else {"refusal": str(error)}
+            room = allowance(found) if policy else found.room
+            if isinstance(room, str):
+                return {"refusal": room}
             return {
                 "invited": found.invitation is not None,
-                "room": found.room,
-                "unchecked": found.unchecked,
+                "room": room,
+                "unchecked": min(room, found.unchecked),
                 "min_items": found.min_items,
             }
 
@@ -185,6 +206,7 @@ class PublicDataApi(CampaignApi):
             if draft is None:
                 raise web.HTTPNotFound(text="The upload has expired. Submit it again.")
             await asyncio.to_thread(self._budgeted.accept, draft, bytes.fromhex(query.signature[2:]))
+        self._allowances.pop(draft.submission.subnet, None)
         return web.json_response({})
 
     async def _withdraw(self, request: web.Request) -> web.StreamResponse:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from hydra_node.datasets import items
 from hydra_node.datasets.cells import respell
 from hydra_node.datasets.columns import Column
+from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import personal_data
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
@@ -114,7 +115,11 @@ def parse(policy: CampaignPolicy, body: bytearray) -> list[UploadedRow]:
         prompt, length = HEADER.unpack_from(body, end)
         start = end + HEADER.size
         end = start + length
-        values = items.decode(columns, bytes(body[start:end]))
+        try:
+            values = items.decode(columns, bytes(body[start:end]))
+        except InvalidDataError as error:
+            number = len(rows) + 1
+            raise RelayRefusedError(f"item {number} is not valid: {error.what}", remedy="remove it") from None
         rows.append(UploadedRow(prompt, {each.name: respell(each, values[each.name]) for each in columns}))
     # A wrong length, trailing bytes and rows beyond the limit all leave `end` somewhere other than at the body's end.
     if not rows or end != len(body):

@@ -1,13 +1,13 @@
 """The gateway's record of what its browsers have computed and what it owes them, in one SQLite file.
 
 Every change is one transaction, so a crash neither loses nor doubles money. A browser is known by its *signer*, the
-lowercase address that is paid for its results. Amounts are in wei, the token's smallest unit. A browser's money passes
+lowercase address that signs its results. Amounts are in wei, the token's smallest unit. A browser's money passes
 through these stages:
 
 - *credit*: an accepted result, until validators have certified its step.
 - *wages*: certified pay in a job that has not ended. A browser that lies in that job does not get them.
 - *saved*: pay from jobs that have ended, while it is too little to be worth a transfer.
-- *payment*: a transfer to the browser's address that is due.
+- *payment*: a transfer that is due, to the browser's payout address or else to its signer.
 """
 
 import contextlib
@@ -89,15 +89,17 @@ class GatewayAccount(msgspec.Struct):
 
     Attributes:
         saved: The wei from ended jobs that are still too few to be worth a transfer.
-        paid: The wei that were sent to the address.
+        paid: The wei that were sent.
         samples: The number of samples whose gradients the gateway has accepted from the browser.
         is_banned: Whether the browser has returned a false result, and therefore gets no more work.
+        payout: The lowercase address that the browser has last named for its pay, or "" for its own.
     """
 
     saved: int = 0
     paid: int = 0
     samples: int = 0
     is_banned: bool = False
+    payout: str = ""
 
 
 class JobPayroll(msgspec.Struct):
@@ -361,6 +363,19 @@ class BrowserLedger:
         return ClosedJob(payroll, sum(honest.values()))
 
     # A visitor's account
+
+    def set_payout(self, signer: str, payout: str) -> None:
+        """Send all further pay of the browser `signer` to the address `payout`, or to its own if that is ""."""
+        with self.transaction():
+            account = self._account(signer)
+            if account.payout != payout:
+                account.payout = payout
+                self._save(signer, account)
+
+    def recipient(self, signer: str) -> str:
+        """Return the address to which the pay of the browser `signer` is sent."""
+        with self.transaction():
+            return self._account(signer).payout or signer
 
     def statement(self, signer: str) -> AccountStatement:
         """Return the balances of the browser with the address `signer`. They are all zero for an unknown address."""

@@ -121,12 +121,13 @@ class Payouts:
         """
 
         def transfer(payment: Payment) -> None:
-            actions.transfer(self._client, payment.signer, payment.wei, f"browser-pay/{payment.id}")
+            recipient = self._ledger.recipient(payment.signer)
+            actions.transfer(self._client, recipient, payment.wei, f"browser-pay/{payment.id}")
             self._ledger.mark_sent(payment)
 
         def send(payment: Payment) -> None:
             # The token may block an address, which must not hold up the others.
-            self._try(f"send payment {payment.id[:8]} to {payment.signer}", partial(transfer, payment))
+            self._try(f"send payment {payment.id[:8]} for {payment.signer}", partial(transfer, payment))
 
         with ThreadPoolExecutor(_PARALLEL_TRANSFERS, "payout") as threads:
             list(threads.map(send, self._ledger.payments()))

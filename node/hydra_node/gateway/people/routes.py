@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
+from hydra_node.chain.bindings.events import Committed, Revoked
 from hydra_node.gateway.data import uploads
 from hydra_node.gateway.data.campaigns import CampaignApi, CampaignNumber, Commitment, read_chunks
 from hydra_node.gateway.people.access import REMOVED, HostedPeople, person_of, reload_person
@@ -54,6 +55,10 @@ class PeopleDataApi(CampaignApi):
         self._scratch = scratch
         self._turns = defaultdict[str, asyncio.Lock](asyncio.Lock)  # by the secret of a link
 
+    def routes(self) -> list[web.RouteDef]:
+        """Return the HTTP routes under /data/, including the one that lists a person's submissions."""
+        return [*super().routes(), web.get("/data/accounts/{account}", self._account)]
+
     def _describe_chain(self) -> dict[str, Any]:
         # This page signs nothing. Phones only keep their unsent items under the address, so it must never change.
         return super()._describe_chain() | {"registry": self._first_registry}
@@ -77,8 +82,25 @@ class PeopleDataApi(CampaignApi):
             raise web.HTTPNotFound(text="The gateway has no record of this submission.")
         return web.json_response(status)
 
-    def _account_of(self, request: web.Request) -> str:
-        return person_of(request).account
+    async def _account(self, request: web.Request) -> web.StreamResponse:
+        """List the person's submissions on the chain."""
+        account = person_of(request).account
+        client = self._relayer.client
+
+        def describe() -> list[dict[str, Any]]:
+            return [
+                {
+                    "campaign": each.job_id,
+                    "commitment": f"0x{each.commitment.hex()}",
+                    "item_count": each.item_count,
+                    "time": each.timestamp,
+                    "withdrawn": bool(client.history.find(Revoked, submission_id=each.submission_id)),
+                }
+                for each in client.history.find(Committed, contributor=account, payer=client.address)
+            ]
+
+        async with self._readers:
+            return web.json_response(await asyncio.to_thread(describe))
 
     def _reader(self, request: web.Request, campaign: int) -> tuple[str, PromptAssignment]:
         person = person_of(request)

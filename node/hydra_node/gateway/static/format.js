@@ -17,10 +17,12 @@ export function formatWait(seconds) {
   return t("{minutes} min", { minutes: Math.max(1, Math.ceil(seconds / MINUTE)) });
 }
 
-/** Format an amount in the token's smallest unit as whole tokens, to four significant digits, such as "1.25 HYDRA". */
+/** Format an amount in the token's smallest unit as the commands do: rounded down, to two decimals or four digits. */
 export function formatTokens(wei, { symbol, decimals }) {
-  const value = Number(wei) / 10 ** decimals;
-  return `${value.toLocaleString(language, { maximumSignificantDigits: 4 })} ${symbol}`;
+  const digits = String(BigInt(wei));
+  const hidden = Math.max(0, Math.min(decimals - 2, digits.length - 4));
+  const value = Number(`${digits.slice(0, digits.length - hidden)}e${hidden - decimals}`);
+  return `${value.toLocaleString(language, { maximumSignificantDigits: 21 })} ${symbol}`;
 }
 
 /** Format a number of bytes in kB, MB or GB. */

@@ -37,6 +37,7 @@ class IntakeTotals:
     Attributes:
         submissions: The number of commitments. Like `items`, it never falls, and the campaign's terms bound it.
         items: The number of items in all commitments.
+        live_items: The number of those items that have neither expired nor been withdrawn, at whatever time.
         unrevealed: The commitments that are not revealed, revoked or expired, by ID. Some may be overdue.
         latest: The last commitment, by invitation.
         standing_items: The number of items that have not expired or been revoked before the close, by invitation.
@@ -45,6 +46,7 @@ class IntakeTotals:
 
     submissions: int = 0
     items: int = 0
+    live_items: int = 0
     unrevealed: dict[int, Committed] = field(default_factory=dict)
     latest: dict[str, Committed] = field(default_factory=dict)
     standing_items: Counter[str] = field(default_factory=Counter)
@@ -68,14 +70,18 @@ def _add_intake(
         if isinstance(event, Committed):
             totals.submissions += 1
             totals.items += event.item_count
+            totals.live_items += event.item_count
             totals.unrevealed[event.submission_id] = totals.latest[event.invitation] = event
             totals.standing_items[event.invitation] += event.item_count
             totals.fees[event.payer] += event.fee
             continue
         totals.unrevealed.pop(event.submission_id, None)
-        if isinstance(event, Expired) or (isinstance(event, Revoked) and not event.deferred):
-            commit = history.latest(Committed, before=event, submission_id=event.submission_id)
-            assert commit is not None, "the registry ends only submissions that exist"
+        if isinstance(event, Revealed):
+            continue
+        commit = history.latest(Committed, before=event, submission_id=event.submission_id)
+        assert commit is not None, "the registry ends only submissions that exist"
+        totals.live_items -= commit.item_count
+        if isinstance(event, Expired) or not event.deferred:
             totals.standing_items[commit.invitation] -= commit.item_count
     return totals
 

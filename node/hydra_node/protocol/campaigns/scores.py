@@ -6,10 +6,11 @@ Validators extend these classes with the fields that they need to verify each ot
 from bisect import bisect_left
 from collections import Counter
 from enum import IntEnum
-from typing import Annotated, Self
+from typing import Annotated, NamedTuple, Self
 
 from msgspec import Meta, ValidationError, field
 
+from hydra_node.chain.amounts import Currency
 from hydra_node.errors import RefusedInputError
 from hydra_node.protocol.campaigns.coverage import GroupCounts
 from hydra_node.protocol.campaigns.wanted_groups import MAX_GROUPS
@@ -19,6 +20,8 @@ MIN_SUBMISSIONS, MAX_SUBMISSIONS = 64, 15_000  # as in SubmissionRegistry
 MAX_ITEMS = 100_000
 MAX_REASONS = 64
 Account = Annotated[str, Meta(pattern=r"^0x[0-9a-f]{40}\Z")]
+FULL_SCORE = 32
+"""The score with which an item earns exactly the campaign's price."""
 UNCHECKED = 1
 """The index in `Scores.reasons` that marks an item as accepted although the scorer could not judge it."""
 
@@ -44,6 +47,30 @@ def submission_bit(submission: int) -> int:
 
 WeiText = Annotated[str, Meta(pattern=r"^(0|[1-9][0-9]{0,38})\Z")]
 """An amount, which a report writes as a decimal string because dag-cbor's integers end at 64 bits."""
+
+
+class PayBreakdown(NamedTuple):
+    """How the pay for a submission follows from the campaign's price: it is `full - deducted + bonus`, all in wei.
+
+    Attributes:
+        full: The price of all accepted items.
+        deducted: What the items that score below `FULL_SCORE` earn less. An item does if it resembles another or has a
+            doubtful label, and all do if others of their submission are rejected.
+        bonus: What an invited contributor earns beyond the price, for items that the campaign needs most.
+    """
+
+    full: int
+    deducted: int
+    bonus: int
+
+    def describe(self, currency: Currency) -> str:
+        """Return a clause that explains the pay, or "" if that is simply the price of the accepted items."""
+        changes = []
+        if self.deducted:
+            changes.append(f"less {currency.format(self.deducted)} because some items were rejected, alike or doubtful")
+        if self.bonus:
+            changes.append(f"plus a bonus of {currency.format(self.bonus)}")
+        return ", ".join([f"their price is {currency.format(self.full)}", *changes]) if changes else ""
 
 
 class ScoredSubmission(Document, frozen=True, kw_only=True, forbid_unknown_fields=False):
@@ -75,6 +102,12 @@ class ScoredSubmission(Document, frozen=True, kw_only=True, forbid_unknown_field
     def amount(self) -> int:
         """The reward that the submission has earned, in wei."""
         return int(self.amount_text)
+
+    def breakdown(self, price: int) -> PayBreakdown:
+        """Explain the submission's reward, given the campaign's `price` of an item in wei."""
+        full = price * len(self.accepted)
+        without_bonus = min(self.amount, price * sum(min(each, FULL_SCORE) for each in self.buckets) // FULL_SCORE)
+        return PayBreakdown(full, full - without_bonus, self.amount - without_bonus)
 
     @property
     def accepted(self) -> tuple[int, ...]:

@@ -12,6 +12,7 @@ from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.structs import Lot
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.wallet.signatures import typed_data
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.budget_queue import free_items, free_unchecked_items, intake_of
 from hydra_node.protocol.campaigns.documents import campaign_terms
@@ -163,16 +164,6 @@ def revoke_authorization(client: ChainClient, campaign: int, commitment: bytes) 
 
 
 def _typed_data(client: ChainClient, primary: str, message: list[tuple[str, str, object]]) -> dict[str, Any]:
-    domain: list[tuple[str, str, object]] = [
-        ("name", "string", "Hydra submissions"),
-        ("version", "string", "1"),
-        ("chainId", "uint256", client.deployment.chain_id),
-        ("verifyingContract", "address", client.submissions.address),
-    ]
-    structs = {"EIP712Domain": domain, primary: message}
-    return {
-        "types": {key: [{"name": name, "type": kind} for name, kind, _ in fields] for key, fields in structs.items()},
-        "primaryType": primary,
-        "domain": {name: value for name, _, value in domain},
-        "message": {name: value for name, _, value in message},
-    }
+    chain_id, registry = client.deployment.chain_id, client.submissions.address
+    domain = {"name": "Hydra submissions", "version": "1", "chainId": chain_id, "verifyingContract": registry}
+    return typed_data(domain, primary, message)

@@ -439,7 +439,9 @@ class Submitter:
         scores = await asyncio.to_thread(download_scores, self._host.ipfs, result.evidence_cid, timeout=None)
         entry = scores.of(submission)
         accepted, items = len(entry.accepted), len(entry.buckets)
-        return Scored(scores.summarize(entry), accepted, items, entry.amount, entry.fault, submission=submission)
+        pay = entry.breakdown(campaign_terms(self._client.history, submission >> 32).price)
+        message = "; ".join(filter(None, [scores.summarize(entry), pay.describe(self._client.currency)]))
+        return Scored(message, accepted, items, entry.amount, entry.fault, submission=submission)
 
 
 async def repair_content(host: Host, served: Mapping[Cid, bytes]) -> None:

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from hydra_node.chain.addresses import ZERO_ADDRESS
+from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings.events import CampaignOpened, Committed, JobUpdated, Revealed
 from hydra_node.datasets import items, merkle
 from hydra_node.datasets.columns import Column
@@ -128,6 +129,21 @@ def test_a_malformed_report_is_rejected(change: dict[str, object]) -> None:
 def test_non_report_document_is_rejected(document: object) -> None:
     with pytest.raises(InvalidScoresError):
         Scores.read(document)
+
+
+@pytest.mark.parametrize(
+    ("buckets", "amount", "explanation"),
+    [
+        ([32] * 16, 22_800, ""),
+        ([28] * 16 + [0] * 4, 19_950, "their price is 22.8 TOK, less 2.85 TOK because some items were rejected"),
+        ([64, 32], 4275, "their price is 2.85 TOK, plus a bonus of 1.425 TOK"),
+    ],
+)
+def test_pay_is_explained_by_the_price(buckets: list[int], amount: int, explanation: str) -> None:
+    entry = {**ENTRY, "buckets": bytes(buckets), "amount": str(amount)}
+    pay = Scores.read({"rule": "r", "submissions": [entry]}).submissions[0].breakdown(1425)
+    assert pay.full - pay.deducted + pay.bonus == amount
+    assert pay.describe(Currency("TOK", 3)).removesuffix(", alike or doubtful") == explanation
 
 
 def test_rejections_are_counted_by_reason() -> None:

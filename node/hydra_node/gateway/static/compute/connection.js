@@ -10,7 +10,12 @@ import { readAssignment, resultBody, setSignature } from "./messages.js";
 import { retryable, Watchdog } from "./recovery.js";
 
 /** @import { EngineThread } from "./engine_thread.js" */
-/** @typedef {{offer: any, signer: any}} Terms The job on offer, and the account that signs the results. */
+/**
+ * @typedef {object} Terms
+ * @property {any} offer The job on offer.
+ * @property {any} signer The account that signs the results.
+ * @property {string} payout The address that gets the pay, or "" for the signer's.
+ */
 
 const FORBIDDEN = 403;
 const REJECTED = 4000; // a close code after which reconnecting is pointless
@@ -103,8 +108,9 @@ export class Connection {
     const { offer, signer } = this._terms;
     const address = signer.address.toLowerCase();
     this._session = `hydra-worker:${offer.gateway}:${offer.job}:${nonce}:${address}`;
-    const signature = await signer.signMessage({ message: this._session });
-    this._socket.send(JSON.stringify({ address, signature }));
+    const payout = this._terms.payout.toLowerCase() || undefined;
+    const signature = await signer.signMessage({ message: this._session + (payout ? `:payout:${payout}` : "") });
+    this._socket.send(JSON.stringify({ address, signature, payout }));
   }
 
   /** The engine gets an assignment at once, so that it computes while the previous result is signed and uploaded. */

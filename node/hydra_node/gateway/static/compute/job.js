@@ -43,8 +43,8 @@ export class Job {
 
   /** @param {Terms} terms */
   hasTerms(terms) {
-    const identify = ({ offer, signer }) =>
-      JSON.stringify([offer?.gateway, offer?.job, offer?.summary, signer.address]);
+    const identify = ({ offer, signer, payout }) =>
+      JSON.stringify([offer?.gateway, offer?.job, offer?.summary, signer.address, payout]);
     return identify(terms) === identify(this._terms);
   }
 

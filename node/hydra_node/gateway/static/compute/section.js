@@ -5,8 +5,9 @@ import { at, field, showText } from "../dom.js";
 import { formatBytes, formatSamples, formatTime } from "../format.js";
 import { currentPerson } from "../person.js";
 import { getJson } from "../request.js";
+import { isHosted } from "../site.js";
 import * as traffic from "../traffic.js";
-import { pageAccount } from "../wallet.js";
+import { pageAccount, payoutAddress } from "../wallet.js";
 import { t, translateMessage } from "../words.js";
 import { hasInvitation, redeemInvitation, rememberInvitation } from "./invitation.js";
 import { Job, Stage } from "./job.js";
@@ -109,7 +110,7 @@ export class ComputeSection {
   }
 
   _update() {
-    const terms = { offer: this._offer, signer: this._signer };
+    const terms = { offer: this._offer, signer: this._signer, payout: isHosted ? "" : payoutAddress() };
     if (!isStarted() || !this._job?.hasTerms(terms)) {
       this._job?.close();
       this._job = undefined;
@@ -172,6 +173,7 @@ export class ComputeSection {
     const hasWork = this._offer || this._account?.trains;
     const hasHistory = this._account?.samples > 0 || this._account?.invited;
     if (hasWork || isStarted() || hasInvitation() || hasHistory) at("compute").hidden = false;
+    at("save-payout").hidden = at("compute").hidden;
     at("compute-invitation").hidden = !hasInvitation();
     at("compute-button").hidden = !isStarted() && Boolean(this._refusal());
     at("compute-night").hidden = !isStarted();

@@ -6,7 +6,7 @@ import { at, showText } from "../dom.js";
 import { getJson } from "../request.js";
 import { isHosted } from "../site.js";
 import { privateKeyToAccount } from "../vendor/viem.js";
-import { pageAccount } from "../wallet.js";
+import { contributorAddress } from "../wallet.js";
 import { t, translateMessage } from "../words.js";
 
 const LINK = /^#invite=([1-9]\d{0,14})-([0-9a-f]{64})$/;
@@ -41,7 +41,7 @@ export function forgetLink(campaign) {
 /** Return the query string that tells the gateway who is asking about a campaign. A host knows that already. */
 export function visitorQuery(campaign) {
   if (isHosted) return "";
-  return new URLSearchParams({ account: pageAccount().address, link_key: linkKey(campaign)?.address ?? "" });
+  return new URLSearchParams({ account: contributorAddress(), link_key: linkKey(campaign)?.address ?? "" });
 }
 
 /** Ask how many items the visitor may submit to a campaign, and on which terms. A `refusal` means none. */

@@ -55,7 +55,8 @@ export function showNews(campaign, currency) {
   const pay = t("{amount} for each item that is accepted in full.", { amount: formatTokens(price, currency) });
   const times = { closing: formatWait(campaign.seconds), paying: formatWait(campaign.pay_seconds) };
   const schedule = t("Closes in {closing}, pays in about {paying}.", times);
-  at("offer").replaceChildren(h("strong", { class: "good" }, pay), " ", schedule);
+  const caveat = t("Rejected ones lower it.");
+  at("offer").replaceChildren(h("strong", { class: "good" }, pay), " ", caveat, " ", schedule);
   showText("closing", t("Closes in {closing}.", times));
   showProgress("campaign-progress", count, total);
   showText("campaign-count", t("The campaign has {count} of {total} items.", { count, total }));

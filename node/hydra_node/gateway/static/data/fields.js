@@ -19,6 +19,7 @@ import { audioField } from "./recorder.js";
 const MAX_CHOICES_LISTED = 8;
 const INVISIBLE = /[\p{Bidi_Control}\u200b\ufeff]/gu; // pasted along with a name, they would make it another category
 const NUMBER = /^[-+]?(\d+(\.\d*)?|\.\d+)(e[-+]?\d+)?$/i;
+const LARGEST_NUMBER = 3.4028234663852886e38; // of a float32, as in datasets/cells.py
 const DECIMAL_COMMA = /[,\u066b]/; // the second is Arabic
 const LIKE_THOUSANDS = /^[-+]?[1-9]\d{0,2},\d{3}$/;
 
@@ -127,7 +128,8 @@ function parseNumber(typed, column) {
   }
   const text = digits.replace(DECIMAL_COMMA, ".");
   const value = Number(text);
-  if (!NUMBER.test(text) || !Number.isFinite(value)) throw new Error(t("“{column}” is not valid.", { column }));
+  if (!NUMBER.test(text)) throw new Error(t("“{column}” is not valid.", { column }));
+  if (Math.abs(value) > LARGEST_NUMBER) throw new Error(t("“{column}” is too large.", { column }));
   const isRounded = /^[-+]?\d+$/.test(text) && BigInt(text) !== BigInt(value);
   if (isRounded) throw new Error(t("“{column}” has too many digits.", { column }));
   return value;

@@ -18,6 +18,7 @@ import * as unsent from "./unsent.js";
  * @property {string} [draft] The key of the draft that its items came from.
  * @property {boolean} [isReceived] Whether the gateway is known to have accepted it.
  * @property {boolean} [isWithdrawn]
+ * @property {boolean} [isForeign] Whether it was made without this gateway, which then does not withdraw it.
  * @property {any} [status] The gateway's answer, which is stored once it is final.
  */
 

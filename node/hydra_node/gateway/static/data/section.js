@@ -1,6 +1,7 @@
 // The data section: it connects the form and the list of submissions to the page's controls and to the gateway.
 
 import { at, reporting } from "../dom.js";
+import { refreshBalances } from "../pay.js";
 import { refreshProfile } from "../profile.js";
 import { getJson } from "../request.js";
 import { isHosted } from "../site.js";
@@ -48,7 +49,7 @@ export async function mount() {
     form.editor?.expirePrompts();
     wake();
   });
-  addEventListener("online", () => wake());
+  for (const event of ["online", "hydra-wallet", "hydra-pay"]) addEventListener(event, () => wake());
   addEventListener("hydra-confirmed", () => {
     reviewedAt = 0;
     wake();
@@ -108,7 +109,7 @@ async function poll(form, listening) {
     if (isHosted && LOCKED_OUT.includes(error.status)) await refreshProfile().then(unsent.load).catch(showFailure);
     else showFailure(error);
   }
-  if (!isHosted) await showSubmissions(form).catch(showFailure);
+  if (!isHosted) await showSubmissions(form).then(refreshBalances).catch(showFailure);
   else if (isReview || hasWork || holdings.isBehind()) await refreshGiven().catch(showFailure);
   return isAnswered;
 }

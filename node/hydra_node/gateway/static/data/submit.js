@@ -3,7 +3,7 @@
 
 import { askVisitor, at, field, h, showText } from "../dom.js";
 import { post, postInParts } from "../request.js";
-import { pageAccount, signCommit, signRedemption } from "../wallet.js";
+import { connectedAddress, contributorAddress, readyWallet, signCommit, signRedemption } from "../wallet.js";
 import { t, translateMessage } from "../words.js";
 import { linkKey, requireAsShown } from "./admission.js";
 import { columnsAsked, encode, previewItem } from "./items.js";
@@ -53,13 +53,16 @@ export async function submit(form) {
 async function send(form) {
   const { items, admission: shown } = form;
   const { number } = form.campaign;
-  const account = pageAccount().address;
+  const account = contributorAddress();
+  // Before the upload, which would expire while the visitor unlocks the wallet or adds the chain.
+  if (connectedAddress()) await readyWallet(form.chain);
 
   showText("data-status", t("Uploading …"));
-  const redemption = await signRedemption(form.chain, number, linkKey(number));
+  const redemption = await signRedemption(form.chain, number, account, linkKey(number));
   const { id, ...lot } = await upload(items, { campaign: number, account, redemption });
   requireAsShown(shown, lot, items.length);
-  const signature = await signCommit(form.chain, number, lot);
+  if (connectedAddress()) showText("data-status", t("Sign the message “Commit” in your wallet."));
+  const signature = await signCommit(form.chain, number, account, lot);
 
   // Recorded first: the gateway may accept the submission even if its answer is lost.
   const record = describeSubmission(items, { id, commitment: lot.commitment, account });
