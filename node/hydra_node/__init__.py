@@ -12,6 +12,7 @@ Each package imports only from those below it:
     web        the HTTP server of both pages
     daemon     the background process that serves and trains for a wallet
     roles      what a sponsor, a contributor, a trainer and a verifier do
+    transcription  drafting the transcripts of long recordings with a trained model
     evaluation how good a model is, and whether it beats the baseline
     session    a wallet's settings, chain connection and peer
     models     compiling a model and its data for trainers, and exporting the result

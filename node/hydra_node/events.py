@@ -102,6 +102,7 @@ class Topic(StrEnum):
     KEEP_RUNNING = auto()  # the command must keep running until validators have accepted the job
     READS_PADDING = auto()  # the model's outputs depend on how far a text is padded
     UNSERVED = auto()  # too few validators or trainers for a job or campaign that is about to be opened
+    TRANSCRIBED = auto()  # the drafts of a recording have been written; details: file
     # A contributor
     PROPOSED = auto()  # the scores can be appealed; details: until_at
     REVEAL_DUE = auto()  # the bond is lost unless the data is revealed in time; details: reveal_until_at

@@ -18,7 +18,7 @@ from hydra_node.cli.console.typer_adapter import Commands, Group
 from hydra_node.system.allocator import without_garbage_collection
 
 _MODULES = {
-    "": ("dashboard", "gateway", "network", "tokens", "train"),
+    "": ("dashboard", "gateway", "network", "tokens", "train", "transcribing"),
     "job": ("jobs.create", "jobs.listing", "jobs.following"),
 }
 """The modules that hold the commands outside any group, and those of `job`. Any other group has one of its own name."""
@@ -39,7 +39,7 @@ _GROUPS = {
 }
 _SECTIONS = {
     "Get started": ("host", "people", "join", "doctor"),
-    "Sponsor a model or a dataset": ("job", "campaign", "dataset"),
+    "Sponsor a model or a dataset": ("job", "campaign", "dataset", "transcribe"),
     "Earn with data or compute": ("volunteer", "data", "stake-and-train", "gateway"),
     "Follow your work and pay": ("dashboard", "wallet", "balance", "claim", "leave"),
 }

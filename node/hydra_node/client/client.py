@@ -355,6 +355,37 @@ class Client:
                 named.append(each.number if isinstance(each, Job) else int(each))
         return evaluate_models(self.session, named, test, group_by, columns or ReadOptions())
 
+    def transcribe(
+        self,
+        *files: str | Path,
+        model: Job | int | str | Path,
+        out: str | Path,
+        format: str = "eaf",  # noqa: A002  as the command's option is called
+        tiers: Sequence[str] = (),
+        threads: int | None = None,
+    ) -> list[Path]:
+        """Draft the transcripts of recordings of any length on this machine, and return the file of each.
+
+        No file is overwritten, and after an interruption an equal call resumes. A model's folder needs no network.
+
+        Args:
+            *files: Recordings, videos, or folders of them. Of an .eaf file, a copy with its empty segments filled is
+                written.
+            model: A finished speech job, or its exported folder.
+            out: The folder for the drafts.
+            format: "eaf", "textgrid", "srt", "vtt", "csv" or "txt".
+            tiers: The tiers of an .eaf file to fill. Default: those that are meant for its transcript.
+            threads: The CPU threads that compute. Default: one for each core.
+
+        Raises:
+            InvalidDataError: A recording cannot be read. The drafts of all others have been written.
+            UnsupportedModelError: The model is no speech model.
+        """
+        from hydra_node.client.transcribing import request_for, transcribe
+
+        request = request_for(files, out, format, tiers, threads)
+        return transcribe(self.session, request, self.job(model) if isinstance(model, int) else model)
+
     def jobs(self) -> list[JobListing]:
         """List the chain's training jobs, oldest first."""
         return listing.list_jobs(self.session, Kind.TRAINING)

@@ -6,9 +6,11 @@ was switched off meanwhile, so every `run` must be safe to repeat.
 
 import contextlib
 import csv
+import dataclasses
 import io
 import os
 import runpy
+import shutil
 import sys
 import time
 import zipfile
@@ -20,6 +22,7 @@ import msgspec
 from filelock import FileLock
 
 from hydra_node.client.client import Client
+from hydra_node.client.transcribing import request_for, transcribe
 from hydra_node.dashboard.collections import own_collections
 from hydra_node.dashboard.copies import selection_digest, withdrawal_mark
 from hydra_node.dashboard.view import ChainView
@@ -30,6 +33,7 @@ from hydra_node.datasets.readers import PersonalDataChoice, ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy
 from hydra_node.hosting.network import HostedNetwork
+from hydra_node.ipfs.atomic_files import atomic_create
 from hydra_node.models.exported.script import script_placeholders
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import AUTO_MODEL
@@ -38,6 +42,7 @@ from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system import filesystem
+from hydra_node.transcription import TranscriptFormat
 
 FILES, DRAFT, OUTPUT = "files", "draft", "output"
 """The folders of a task: for its uploads, for what it is writing, and for what it has written."""
@@ -436,6 +441,44 @@ class Predict(_OnOneJob, tag="predict"):
         return {"answer": _shorten_table(answer.getvalue().strip())}
 
 
+class DraftTranscripts(_OnOneJob, tag="drafts"):
+    """The dashboard's action that transcribes the uploaded recordings `data` with a job's model, into a zip file."""
+
+    format: TranscriptFormat = TranscriptFormat.EAF
+
+    def run(self, client: Client, folder: Path) -> dict[str, Any]:
+        uploads = sorted((folder / FILES / "data").glob("*"))
+        if not uploads:
+            raise HydraError("choose the recordings first")
+        # Unlike the draft, this folder outlives an interruption, and so does the work in it.
+        work = folder / f"work-{self.request_id}"
+        for other in set(folder.glob("work-*")) - {work}:
+            filesystem.remove(other)
+        self._copy_model(folder, filesystem.private_directory(work) / "model")
+        request = dataclasses.replace(request_for(uploads, work / "drafts", self.format, (), None), is_download=True)
+        try:
+            transcribe(client.session, request, work / "model")
+        except InvalidDataError:
+            if not any(request.out.rglob(f"*{self.format.suffix}")):
+                raise  # otherwise a warning has named each recording that is left out
+        hidden = shutil.ignore_patterns("*.unfinished")
+        shutil.copytree(filesystem.private_directory(request.out), folder / DRAFT / "drafts", ignore=hidden)
+        _archive(client, folder / DRAFT / "drafts.zip")
+        filesystem.remove(work)
+        return {"files": len(list((folder / DRAFT).rglob(f"*{self.format.suffix}")))}
+
+    def _copy_model(self, folder: Path, target: Path) -> None:
+        """Copy the job's prepared model, which may be exported again during the hours that an archive takes."""
+        export = filesystem.private_directory(folder.parent / ExportModel(number=self.number).task_name)
+        with output_lock(export):
+            script = next((export / OUTPUT).glob("*/predict.py"), None)
+            if script is None:
+                raise HydraError(f"the model of job {self.number} is not prepared", remedy="prepare it on this page")
+            if not target.exists():
+                with atomic_create(target) as temporary:
+                    shutil.copytree(script.parent, temporary)
+
+
 def _shorten_table(answer: str) -> str:
     """Return one line such as "Oak (92%)" for each row, if the `answer` is a table of probabilities as CSV."""
     if not answer.startswith(("label,p(", 'label,"p(')):
@@ -466,4 +509,5 @@ AnyAction = (
     | MakeBackup
     | CompareJobs
     | Predict
+    | DraftTranscripts
 )

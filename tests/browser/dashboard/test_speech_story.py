@@ -155,6 +155,12 @@ def use_the_result(organizer: Organizer, microphone: Microphone) -> None:
     organizer.check_view("speech-result")
     with zipfile.ZipFile(organizer.download("Download the model")) as model:
         assert {"hydra-job-2/README.md", "hydra-job-2/model.safetensors"} <= set(model.namelist())
+    page.get_by_label("Recordings or videos").set_input_files(microphone.file)
+    page.get_by_label("Write the drafts as").select_option("srt")
+    organizer.press("Transcribe")
+    page.get_by_role("link", name="Download the draft").wait_for(timeout=SLOW_MS)
+    with zipfile.ZipFile(organizer.download("Download the draft")) as drafts:
+        assert "leo" in drafts.read("drafts/microphone.srt").decode().lower()
     organizer.go("People")
     for name in ("Amani", "Chausiku"):
         organizer.sees(f"#people-list tr:has-text('{name}') td[data-label='Samples trained']", re.compile("[1-9]"))

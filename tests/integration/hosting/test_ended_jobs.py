@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions
+from hydra_node.datasets import audio
 from hydra_node.hosting.upkeep import block_stores
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.models.speech.ngrams import arpa_lines
@@ -15,6 +16,7 @@ from hydra_node.roles.participant.stored_datasets import is_complete
 from hydra_node.roles.sponsor.jobs.kept_models import list_kept_models, model_folder
 from hydra_node.roles.sponsor.jobs.kept_texts import load_texts
 from tests.integration.hosting.test_collections import group, sentences, wait_for  # noqa: F401  fixtures
+from tests.support.recordings import speak
 from tests.support.training.pretrained import save_model
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -90,3 +92,6 @@ def test_a_kept_model_counts_its_ngrams_anew_after_a_withdrawal(group, tmp_path,
     assert (folder / "ngrams.arpa").read_bytes() == expected != ngrams
     job.export(tmp_path / "out")
     assert (tmp_path / "out/ngrams.arpa").read_bytes() == expected and not (tmp_path / "out/texts.json").exists()
+    (tmp_path / "new.wav").write_bytes(audio.encode(speak(9)))
+    [draft] = owner.transcribe(tmp_path / "new.wav", model=job.number, out=tmp_path / "drafts", format="vtt")
+    assert draft.read_text(encoding="utf-8").startswith("WEBVTT")

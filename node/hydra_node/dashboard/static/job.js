@@ -3,6 +3,7 @@
 import { command } from "./api.js";
 import { campaignActions, campaignTiles, contributionTables, showReopening, withdrawnPanel } from "./collect.js";
 import { at, bdi, buttonBar, facts, h, hint, panel, paragraph, show, table, tile, tileList, update } from "./dom.js";
+import { showDrafts } from "./drafts.js";
 import { account, amount, capitalized, count, isHosted, named, percent, phase } from "./format.js";
 import { outcome } from "./outcome.js";
 import { codeChooser, computersPanel, volunteerButton, waitingPeople } from "./people.js";
@@ -53,6 +54,7 @@ function earlierModel({ number, result }, tasks) {
       ),
   );
   showTryBox(number, tasks);
+  showDrafts(number, tasks);
   part("model", task, () => modelPanel({ number, model: true }, task));
 }
 
@@ -78,6 +80,7 @@ function trainingJob(page, tasks, group) {
     page.outcome && outcome(page.outcome, "Results by group"),
   ]);
   showTryBox(number, tasks);
+  showDrafts(number, tasks);
   const showsModel = hasCheckpoint || (model && model.state !== "waiting");
   part("model", [showsModel, page.model, model], () => showsModel && modelPanel(page, model));
   part("others", [page.scored_jobs, comparison], () => besideOthers(number, page.scored_jobs, comparison));

@@ -3,7 +3,7 @@
 A `Segment` is one stretch of a recording with its text. `elan`, `elan_text`, `praat`, `subtitles` and `kaldi` each
 parse the text of one format into `Annotations`, and raise ValueError with the reason if it is malformed. `tiers` tells
 a transcript from a translation or a gloss, `cutting` brings segments to a length that a model can train on, and `marks`
-finds what a transcriber has noted but nobody has said. No module here opens a file or decodes sound.
+finds what a transcriber has noted but nobody has said. `drafts` recognizes what Hydra itself has written.
 
 The formats' usual libraries are not used for reading. pympi parses XML without defenses, and fails on a file that names
 no schema. praatio drops intervals of a file that is cut off, and pysubs2 takes WebVTT's comments for speech.
@@ -41,6 +41,7 @@ class Tier(NamedTuple):
         kind: The name of its type, which only ELAN has.
         has_vocabulary: Whether its texts are chosen from a fixed list.
         untimed: The number of further texts for which the file has no times.
+        unchecked: The number of further texts that Hydra has drafted, and nobody has changed.
     """
 
     name: str
@@ -48,6 +49,7 @@ class Tier(NamedTuple):
     kind: str = ""
     has_vocabulary: bool = False
     untimed: int = 0
+    unchecked: int = 0
 
 
 class MediaLink(NamedTuple):

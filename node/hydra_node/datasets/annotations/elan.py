@@ -6,13 +6,13 @@ that is known to hold it, and the annotations of a tier that share a stretch bec
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 from defusedxml import DefusedXmlException, ElementTree
 
-from hydra_node.datasets.annotations import Annotations, MediaLink, Segment, Tier, one_line, tiers
+from hydra_node.datasets.annotations import Annotations, MediaLink, Segment, Tier, drafts, one_line, tiers
 
 if TYPE_CHECKING:
     from xml.etree.ElementTree import Element
@@ -21,10 +21,10 @@ _Span = tuple[float, float]
 _MAX_DEPTH = 50  # of tiers below each other. It also ends a loop of references.
 
 
-def parse(text: str) -> Annotations:
-    """Return the tiers and the media of an .eaf file. Raises ValueError if it is malformed."""
+def parse_xml(text: str) -> "Element":
+    """Return the root element of an .eaf file. Raises ValueError if it is malformed."""
     try:
-        root = ElementTree.fromstring(text.lstrip())
+        root: Element = ElementTree.fromstring(text.lstrip())
     except DefusedXmlException as error:
         raise ValueError("it declares XML entities, which ELAN never writes") from error
     except ElementTree.ParseError as error:
@@ -33,18 +33,36 @@ def parse(text: str) -> Annotations:
         raise ValueError("it is not a document of ELAN")
     if (units := next((each.get("TIME_UNITS") for each in root.iter("HEADER")), None)) not in (None, "milliseconds"):
         raise ValueError(f"its times are in {units[:40]!r}, and not in milliseconds")
+    return root
+
+
+def parse(text: str) -> Annotations:
+    """Return the tiers and the media of an .eaf file, without Hydra's unchanged drafts. Raises ValueError."""
+    root = parse_xml(text)
     elements = {each.get("TIER_ID", ""): each for each in root.iter("TIER")}
-    spans = _spans(root)
+    spans = find_spans(root)
+    marks = set(root.findtext(f"HEADER/PROPERTY[@NAME='{drafts.PROPERTY}']", "").split())
     listed = {each.get("LINGUISTIC_TYPE_ID") for each in root.iterfind("LINGUISTIC_TYPE[@CONTROLLED_VOCABULARY_REF]")}
     found = []
     for name, element in elements.items():
         kind = element.get("LINGUISTIC_TYPE_REF", "")
+        unchecked = _erase_drafts(element, marks) if marks else 0
         texts = _texts_by_span(element, spans)
         untimed = len(list(filter(None, texts.pop(None, ()))))
         speaker = _speaker(name, elements)
         segments = [Segment(*span, one_line(" ".join(each)), speaker, name) for span, each in texts.items() if span]
-        found.append(Tier(name, sorted(segments), kind, kind in listed, untimed))
+        found.append(Tier(name, sorted(segments), kind, kind in listed, untimed, unchecked))
     return Annotations(found, list(_media(root)))
+
+
+def _erase_drafts(tier: "Element", marks: Container[str]) -> int:
+    """Empty those annotations of a tier that are still as Hydra has drafted them, and return their number."""
+    values = ((_id(each), value) for each in tier.iterfind("ANNOTATION/*") for value in each.iter("ANNOTATION_VALUE"))
+    name = tier.get("TIER_ID", "")
+    found = [value for each, value in values if drafts.mark(name, each, value.text or "") in marks]
+    for value in found:
+        value.clear()
+    return len(found)
 
 
 def _media(root: "Element") -> Iterator[MediaLink]:
@@ -55,7 +73,7 @@ def _media(root: "Element") -> Iterator[MediaLink]:
             yield from (MediaLink(path, offset) for path in dict.fromkeys((url, unquote(url))))
 
 
-def _spans(root: "Element") -> dict[str, _Span]:
+def find_spans(root: "Element") -> dict[str, _Span]:
     """Return the stretch of each annotation that has one, by the annotation's ID."""
     slots = root.iterfind("TIME_ORDER/TIME_SLOT[@TIME_VALUE]")
     times = {each.get("TIME_SLOT_ID", ""): float(each.attrib["TIME_VALUE"]) / 1000 for each in slots}

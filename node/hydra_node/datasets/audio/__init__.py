@@ -59,6 +59,8 @@ _LEAD_SECONDS = 0.5  # decoded before a part, since a lossy codec needs earlier 
 _TRANSPORT_LEAD_SECONDS = 3
 _CLOCK_SECONDS = 2**33 / 90_000  # after which the clock of AVCHD wraps, as it does for an encoder's delay before 0
 _MICROSECONDS = 1_000_000
+_STRETCH_SECONDS = 10
+_MAX_GAP_SECONDS = 600  # beyond which a jump of the timestamps is a new start of a camera's clock
 _MAX_PACKETS = 50_000  # the longest clip has 12,000 of Opus's shortest packets
 _CODECS = ("pcm_u8", "pcm_s16le", "pcm_s24le", "pcm_s32le", "pcm_f32le", "pcm_f64le", "pcm_alaw", "pcm_mulaw",
            "pcm_s16be", "pcm_s24be", "flac", "alac", "mp3float", "opus", "vorbis", "aac", "amrnb", "amrwb",
@@ -135,6 +137,25 @@ class AudioFile:
         if is_exact and len(clip) / SAMPLE_RATE + TOLERANCE_SECONDS < duration:
             raise _cut_off_error()
         return clip
+
+    def stated_seconds(self) -> float:
+        """Return the length that the file states, which may be wrong, or 0. Raises InvalidDataError."""
+        return (self._open().duration or 0) / _MICROSECONDS
+
+    def waveforms(self) -> Iterator[NDArray[np.float32]]:
+        """Yield a recording of any length as consecutive stretches of some seconds, with values between -1 and 1.
+
+        Raises:
+            InvalidDataError: The file is unsupported, damaged or cut off. All sound before the fault comes first.
+        """
+        import av
+
+        try:
+            yield from _decode_stretches(self._open())
+        except (av.FFmpegError, OSError, ValueError, OverflowError) as error:
+            raise InvalidDataError(f"the audio is damaged or cut off ({error})", remedy=_COPY_AGAIN) from error
+        if self._is_cut_off:
+            raise _cut_off_error()
 
     def close(self) -> None:
         """Free the decoder."""
@@ -263,6 +284,34 @@ def _lead_seconds(container: "InputContainer") -> float:
     return _TRANSPORT_LEAD_SECONDS if container.format.name == "mpegts" else _LEAD_SECONDS
 
 
+def _decode_stretches(container: "InputContainer") -> Iterator[NDArray[np.float32]]:
+    """Yield all of a file's sound. Where its timestamps skip, as in a video that has lost frames, there is silence."""
+    import av
+
+    reached = (container.start_time or 0) / _MICROSECONDS
+    frames: list[AudioFrame] = []
+    seconds, failure = 0.0, None
+    try:
+        for frame in container.decode(_choose_track(container)):
+            _check_frame(frame)
+            gap = 0 if frame.time is None else frame.time - reached - seconds
+            has_gap = TOLERANCE_SECONDS < gap < _MAX_GAP_SECONDS
+            if frames and (has_gap or seconds >= _STRETCH_SECONDS):
+                yield to_waveform(_to_clip(frames, length=round(seconds * SAMPLE_RATE)))
+                frames, reached, seconds = [], reached + seconds, 0
+            if has_gap:
+                yield np.zeros(round(gap * SAMPLE_RATE), np.float32)
+                reached += gap
+            frames.append(frame)
+            seconds += frame.samples / frame.sample_rate
+    except av.FFmpegError as error:
+        failure = error
+    if seconds > TOLERANCE_SECONDS or not reached:
+        yield to_waveform(_to_clip(frames))
+    if failure:
+        raise failure
+
+
 def _time_of(frame: "AudioFrame") -> float:
     if frame.time is None:
         raise InvalidDataError("the audio has no timestamps by which to find a part", remedy="convert it to FLAC")
@@ -281,9 +330,7 @@ def _read_frames(container: "InputContainer", lead: float = 0) -> Iterator["Audi
         if count > _MAX_PACKETS:
             raise InvalidDataError(f"the audio has more than {_MAX_PACKETS:,} packets")
         for frame in track.decode(packet):
-            _check_rate(frame.sample_rate)
-            if frame.layout.nb_channels > _MAX_CHANNELS:
-                raise InvalidDataError(f"the audio has more than {_MAX_CHANNELS} channels")
+            _check_frame(frame)
             samples += frame.samples
             _check_duration(samples / frame.sample_rate - lead)
             yield frame
@@ -327,6 +374,12 @@ def _to_clip(frames: Iterable["AudioFrame"], skipped: int = 0, length: int = MAX
     waveform /= max(1.0, np.abs(waveform).max())
     samples = np.minimum(np.rint(waveform * FULL_SCALE), FULL_SCALE - 1)
     return from_bytes(samples.astype("<i2").tobytes())
+
+
+def _check_frame(frame: "AudioFrame") -> None:
+    _check_rate(frame.sample_rate)
+    if frame.layout.nb_channels > _MAX_CHANNELS:
+        raise InvalidDataError(f"the audio has more than {_MAX_CHANNELS} channels")
 
 
 def _check_rate(rate: int) -> None:

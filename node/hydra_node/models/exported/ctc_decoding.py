@@ -32,16 +32,23 @@ def is_steady(sound: Any) -> bool:
     return bool((smoothed.max(axis=0) <= 4 * np.percentile(smoothed, 20, axis=0)).all())
 
 
+def without_pauses(sound: Any) -> slice:
+    """Return the part of a clip that remains if the pauses before and after its speech are cut off."""
+    start, end = 0, len(sound)
+    speech = np.flatnonzero(find_speech(sound)[0])
+    if len(speech):
+        margin = min(30, 5 + (speech[-1] - speech[0]) // 5)
+        start, end = max(0, speech[0] - margin) * FRAME, (speech[-1] + margin) * FRAME
+    sounding = start + np.flatnonzero(sound[start:end])
+    return slice(sounding[0], sounding[-1] + 1) if len(sounding) else slice(0, 0)
+
+
 def features_of(sound: Any, extractor: Any) -> Any:
     """Return the model's input (frames, 160) for one clip, given its feature extractor from transformers.
 
     The extractor normalizes a clip as a whole, so pauses around the speech would change all frames, and are cut off.
     """
-    speech = np.flatnonzero(find_speech(sound)[0])
-    if len(speech):
-        margin = min(30, 5 + (speech[-1] - speech[0]) // 5)
-        sound = sound[max(0, speech[0] - margin) * FRAME : (speech[-1] + margin) * FRAME]
-    sound = np.trim_zeros(sound)
+    sound = sound[without_pauses(sound)]
     sound = np.pad(sound, (0, max(0, RATE // 20 - len(sound))))
     features = extractor(sound, sampling_rate=RATE, pad_to_multiple_of=None)["input_features"][0]
     missing = max(0, MIN_FRAMES - len(features))
@@ -123,25 +130,28 @@ class Recognizer:
             with (folder / NGRAMS_FILE).open(encoding="utf-8") as lines:
                 self.ngrams = Ngrams(lines)
 
+    def hear(self, piece: Any) -> Any:
+        """Return the probabilities (frames, letters) for a piece of sound that is no longer than a training clip."""
+        logits = self.network(features_of(piece, self.extractor)[None])[0]
+        weights = np.exp(logits - logits.max(axis=1, keepdims=True))
+        return weights / weights.sum(axis=1, keepdims=True)
+
+    def spell(self, heard: Any) -> str:
+        """Return the likeliest letters for the result of `hear`."""
+        best = heard.argmax(axis=1)
+        text = "".join(self.letters[each] for each in best[np.diff(best, prepend=0) != 0])
+        if self.ngrams and text.strip():  # the n-grams would make up a word where none was heard
+            text = beam_search(heard, self.letters, self.ngrams, self.settings["weight"], self.settings["bonus"])
+        return " ".join(text.split())
+
     def listen(self, sound: Any) -> list[Any]:
-        """Cut a recording at its pauses, and return for each piece the probabilities (frames, letters)."""
-        heard = []
-        for piece in [] if is_steady(sound) else split_at_pauses(sound, self.settings["clip_lengths"]):
-            logits = self.network(features_of(piece, self.extractor)[None])[0]
-            weights = np.exp(logits - logits.max(axis=1, keepdims=True))
-            heard.append(weights / weights.sum(axis=1, keepdims=True))
-        return heard
+        """Cut a recording at its pauses, and return what is heard in each piece that is more than steady noise."""
+        pieces = [] if is_steady(sound) else split_at_pauses(sound, self.settings["clip_lengths"])
+        return [self.hear(piece) for piece in pieces if not is_steady(piece)]
 
     def decode(self, heard: list[Any]) -> str:
         """Return the text for the result of `listen`."""
-        texts = []
-        for piece in heard:
-            best = piece.argmax(axis=1)
-            text = "".join(self.letters[each] for each in best[np.diff(best, prepend=0) != 0])
-            if self.ngrams and text.strip():  # the n-grams would make up a word where none was heard
-                text = beam_search(piece, self.letters, self.ngrams, self.settings["weight"], self.settings["bonus"])
-            texts += text.split()
-        return unicodedata.normalize("NFC", " ".join(texts))
+        return unicodedata.normalize("NFC", " ".join(filter(None, map(self.spell, heard))))
 
     def transcribe(self, sound: Any) -> str:
         """Return the text of a recording of any length, given as one channel of float32 samples at 16 kHz."""

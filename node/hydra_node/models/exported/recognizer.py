@@ -74,6 +74,14 @@ def find_speech(sound: Any) -> tuple[Any, Any]:
     return (decibels > max(-90, np.clip(quiet + 8, loud - 45, loud - 10))) | find_faint_speech(frames), decibels
 
 
+def most_frames(lengths: dict[str, float]) -> float:
+    """Return the frames after which speech is cut even without a pause.
+
+    It must fit Whisper's 30 s, and at a usual pace its 448 tokens.
+    """
+    return 100 * min(2 * lengths["longest_seconds"], 29, 500 / lengths.get("tokens_per_second", 1))
+
+
 def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
     """Cut a long recording at its pauses into pieces like the clips that the model was trained on.
 
@@ -81,13 +89,16 @@ def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
 
     Args:
         sound: One channel of samples at 16 kHz.
-        lengths: The lengths of the training clips, as `clip_lengths` in the model's config.json has them.
+        lengths: The lengths of the training clips, as `clip_lengths` in the model's settings has them.
     """
-    # Longer speech is cut even without a pause. It must fit Whisper's 30 s, and at a usual pace its 448 tokens.
-    most_frames = 100 * min(2 * lengths["longest_seconds"], 29, 500 / lengths.get("tokens_per_second", 1))
-    wanted_frames = min(100 * lengths["longest_seconds"], most_frames)
-    if len(sound) <= wanted_frames * FRAME:
+    if len(sound) <= min(100 * lengths["longest_seconds"], most_frames(lengths)) * FRAME:
         return [sound]
+    return [sound[start * FRAME : end * FRAME] for start, _, _, end in find_pieces(sound, lengths)]
+
+
+def find_pieces(sound: Any, lengths: dict[str, float]) -> list[tuple[int, int, int, int]]:
+    """Return the frames at which each piece of a recording begins, its speech begins and ends, and the piece ends."""
+    wanted_frames = 100 * lengths["longest_seconds"]
     is_speech, decibels = find_speech(sound)
     # Averaged over 0.8 s, the sound is quietest in the middle of the longest pause.
     loudness = np.convolve(np.pad(decibels, 40, "edge"), np.hanning(81), "valid")
@@ -102,13 +113,13 @@ def split_at_pauses(sound: Any, lengths: dict[str, float]) -> list[Any]:
         if not len(speech):
             continue
         first, last = speech[0], speech[-1]
-        if last - first > max(min(wanted_frames, most_frames), 40):
+        if last - first > max(min(wanted_frames, most_frames(lengths)), 40):
             edge = max(10, (last - first) // 10)
             cut = first + edge + loudness[first + edge : last - edge].argmin()
             is_pause = not is_speech[cut - 5 : cut + 6].any()
-            if is_pause or last - first > most_frames:
+            if is_pause or last - first > most_frames(lengths):
                 pending += [(cut, end), (start, cut)]
                 wanted_frames = 100 * lengths["usual_seconds"]
                 continue
-        pieces.append(sound[max(start, first - margin) * FRAME : min(end, last + margin) * FRAME])
+        pieces.append((max(start, first - margin), first, last + 1, min(end, last + max(1, margin))))
     return pieces

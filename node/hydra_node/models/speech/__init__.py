@@ -5,5 +5,6 @@ The rest of Hydra calls `recognizers`, which hides whether a model is of that ki
 - Training: `ctc_job` prepares the samples and the schedule for the `network`, whose weights come from `loading`.
   `conformer` runs the encoder's layers in a form that traces well.
 - Exporting: `exporting` writes a folder for transformers, and `ngrams` counts the n-gram model.
+- Transcribing: `alignment` finds the times of words.
 - Text: `orthography` and `letters` tell letters from punctuation, and `alphabet` turns texts into a model's letters.
 """

@@ -3,29 +3,48 @@
 Importing this module loads neither torch nor transformers.
 """
 
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
 import msgspec
 
-from hydra_node.models.exported.ctc_decoding import Recognizer
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.models.exported.ctc_decoding import Recognizer, without_pauses
 from hydra_node.models.exported.inferred_recipe import adapt_recognizer
+from hydra_node.models.exported.recognizer import RATE
 from hydra_node.models.exported.whisper_decoding import transcribe
 from hydra_node.models.recipe import (
+    RECIPE_FILE,
     SMALL_SPEECH_MODEL,
     WEIGHTS_FILE,
     Recipe,
     Task,
     TransformersRecipe,
+    decode_recipe,
 )
+from hydra_node.models.speech.alignment import FRAME_SECONDS, Word, time_words
 
 Transcriber = Callable[[Sequence[Any]], list[str]]
 """Returns a text for each of some recordings, which are float32 samples at 16 kHz."""
 
+_CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f\ufffe\uffff]")  # which Whisper can spell, but no XML file can hold
 _WHISPER_TOKENS_PER_SECOND = 20  # enough for a script that Whisper spells byte by byte
+
+
+class Drafter(NamedTuple):
+    """A loaded speech model, for pieces of a long recording. Several threads may use it at once.
+
+    Attributes:
+        clip_lengths: The lengths of its training clips, to which a recording is to be cut.
+        draft: Returns the text of a piece and, if the model can tell their times, its words.
+    """
+
+    clip_lengths: dict[str, float]
+    draft: Callable[[Any], tuple[str, list[Word]]]
 
 
 class RecognizerKind(ABC):
@@ -40,6 +59,10 @@ class RecognizerKind(ABC):
     @abstractmethod
     def load(self, folder: Path) -> Transcriber:
         """Load an untrusted export, to run it as its `predict.py` does. Raises UnsupportedModelError."""
+
+    @abstractmethod
+    def load_drafter(self, folder: Path) -> Drafter:
+        """Load an untrusted export, to transcribe long recordings with times. Raises UnsupportedModelError."""
 
     @abstractmethod
     def free_model(self, *, is_default: bool) -> str:
@@ -61,6 +84,18 @@ class _Whisper(RecognizerKind):
     uses_ngrams = False
 
     def load(self, folder: Path) -> Transcriber:
+        return partial(transcribe, *self._load(folder))
+
+    def load_drafter(self, folder: Path) -> Drafter:
+        model, processor = self._load(folder)
+
+        def draft(sound: Any) -> tuple[str, list[Word]]:
+            [text] = transcribe(model, processor, [sound])
+            return " ".join(_CONTROLS.sub(" ", text).split()), []
+
+        return Drafter(model.config.clip_lengths, draft)
+
+    def _load(self, folder: Path) -> tuple[Any, Any]:
         from hydra_node.models.huggingface import base_model
         from hydra_node.models.huggingface.tasks import whisper
 
@@ -68,7 +103,7 @@ class _Whisper(RecognizerKind):
         model = base_model.load(folder, Task.TRANSCRIPTION, labels=(), seed=0, note=_ignore).eval().float()
         processor = whisper.load_processor(model, folder)
         adapt_recognizer(model, processor)
-        return partial(transcribe, model, processor)
+        return model, processor
 
     def free_model(self, *, is_default: bool) -> str:
         return ""
@@ -89,6 +124,18 @@ class _Ctc(RecognizerKind):
         recognizer = load_ctc(folder)
         return lambda sounds: list(map(recognizer.transcribe, sounds))
 
+    def load_drafter(self, folder: Path) -> Drafter:
+        recognizer = load_ctc(folder)
+
+        def draft(sound: Any) -> tuple[str, list[Word]]:
+            heard, used = recognizer.hear(sound), without_pauses(sound)
+            # The head drops frames, and a short clip is padded, both by as much at either end.
+            offset = (used.start + used.stop) / 2 / RATE - FRAME_SECONDS * len(heard) / 2
+            words = time_words(heard, recognizer.letters, recognizer.spell(heard), offset)
+            return " ".join(word.text for word in words), words
+
+        return Drafter(recognizer.settings["clip_lengths"], draft)
+
     def free_model(self, *, is_default: bool) -> str:
         return SMALL_SPEECH_MODEL if is_default else ""
 
@@ -104,6 +151,16 @@ def kind_of(recipe: Recipe) -> RecognizerKind | None:
     if not (isinstance(recipe, TransformersRecipe) and recipe.task is Task.TRANSCRIPTION):
         return None
     return _Ctc(recipe) if recipe.ctc else _Whisper(recipe)
+
+
+def load_drafter(folder: Path) -> Drafter:
+    """Load the untrusted export of any speech job, to transcribe long recordings. Raises UnsupportedModelError."""
+    file = folder / RECIPE_FILE
+    kind = kind_of(decode_recipe(file.read_bytes())) if file.is_file() else None
+    if kind is None:
+        remedy = "name the folder that a job on recordings has exported, or that job's number"
+        raise UnsupportedModelError(f"{folder} is not the export of a speech model", remedy=remedy)
+    return kind.load_drafter(folder)
 
 
 def load_ctc(folder: Path) -> Recognizer:

@@ -63,7 +63,7 @@ def test_some_guide_names_every_option() -> None:
 
 def test_the_main_help_describes_a_few_commands_and_names_all() -> None:
     shown = CliRunner().invoke(node, ["--help"]).stdout
-    assert len(re.findall(r"^  \w[\w-]+  +[A-Z]", shown, re.MULTILINE)) == 16
+    assert len(re.findall(r"^  \w[\w-]+  +[A-Z]", shown, re.MULTILINE)) == 17
     assert set(typer.main.get_group(node).commands) <= set(re.findall(r"[\w-]+", shown))
 
 

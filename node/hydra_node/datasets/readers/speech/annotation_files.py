@@ -5,7 +5,7 @@ from enum import IntEnum, auto
 from pathlib import Path
 
 from hydra_node.datasets import audio
-from hydra_node.datasets.annotations import Annotations, elan, elan_text, kaldi, praat, subtitles
+from hydra_node.datasets.annotations import Annotations, drafts, elan, elan_text, kaldi, praat, subtitles
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers.parsing.archives import explain_read_errors
 from hydra_node.datasets.readers.parsing.files import File
@@ -80,20 +80,26 @@ def parse(file: File, form: AnnotationFormat, variant: str = "") -> Sequence[Ann
     with explain_read_errors(file.name):
         match form:
             case AnnotationFormat.ELAN:
-                return [elan.parse(_text(file))]
+                return [elan.parse(read_text(file))]
             case AnnotationFormat.PRAAT:
-                return [praat.parse(_text(file))]
+                return [praat.parse(read_text(file))]
             case AnnotationFormat.SUBTITLES:
-                return [subtitles.parse(_text(file), variant or subtitles.TIER)]
+                text = read_text(file)
+                return [
+                    subtitles.parse(text, drafts.TIER if drafts.is_draft_file(file.path) else variant or subtitles.TIER)
+                ]
             case AnnotationFormat.ELAN_TEXT:
-                return elan_text.parse(_text(file))
+                return elan_text.parse(read_text(file))
             case AnnotationFormat.KALDI:
                 folder = file.name.removesuffix(kaldi.RECORDINGS_FILE)
                 others = (File(path, folder + path.name, file.context) for path in companions(file.path))
-                return kaldi.parse(_text(file), *(_text(each) if each.path.is_file() else "" for each in others))
+                return kaldi.parse(
+                    read_text(file), *(read_text(each) if each.path.is_file() else "" for each in others)
+                )
 
 
-def _text(file: File) -> str:
+def read_text(file: File) -> str:
+    """Return the content of an annotation file. Raises InvalidDataError if it is too large, or is no text."""
     if file.path.stat().st_size > MAX_BYTES:
         raise InvalidDataError(f"{file.name} exceeds {MAX_BYTES // 2**20} MiB", remedy="divide it into several files")
     with file.path.open("rb") as binary:

@@ -30,7 +30,9 @@ _NAME_TIERS = "pass --tier with the name of the tier that has what is said; name
 _NO_RECORDING = "whose recording is not in the folder"
 _NO_TRANSCRIPT = "without a transcript; see --tier"
 _TOO_LONG = f"longer than {audio.MAX_SECONDS} seconds"
+_UNCHECKED = "that are as Hydra has drafted them"
 _REMEDIES = {
+    _UNCHECKED: "once a person has checked those, rename their tier",
     _NO_RECORDING: "put the recordings and their annotations into one folder, under the same names, and choose that",
     _TOO_LONG: "divide them at pauses in the program that made them, or add a tier with the times of their words",
 }
@@ -124,6 +126,8 @@ class AnnotatedRecordings:
         owners = [(claim, tier) for claim in claims for tier in self._tiers_of(claim, recording)]
         present = [tier for _, tier in owners]
         read = self._choose(owners)
+        for claim, tier in owners:
+            self._parts_left_out[_UNCHECKED] += [f"{claim.path.name}, {tier.name}"] * tier.unchecked
         if not read:
             self._files_left_out[_NO_TRANSCRIPT] += [each.path.as_posix() for each in claims]
         self._other_tiers |= {tier.name: None for tier in present if tiers.spoken(tier)}

@@ -1,5 +1,6 @@
 """A tiny w2v-BERT learns to write down melodies, whose notes stand for the letters of several scripts."""
 
+import csv
 import json
 import random
 import subprocess
@@ -154,6 +155,13 @@ def test_a_default_job_learns_and_every_way_to_run_its_export_agrees(workshop, b
     command = [sys.executable, "-X", "utf8", root / "out/predict.py", root / "noise.wav", root / "long.wav"]
     nothing, joined = subprocess.run(command, check=True, capture_output=True, encoding="utf-8").stdout.splitlines()
     assert not nothing and character_error([" ".join(texts)], [joined]) < 0.1
+
+    client = Client(Config(home=root / "home"))
+    [table] = client.transcribe(root / "long.wav", model=root / "out", out=root / "drafts", format="csv")
+    rows = list(csv.DictReader(table.read_text(encoding="utf-8-sig").splitlines()))
+    assert character_error(texts, [row["text"] for row in rows]) < 0.1
+    starts = np.cumsum(list(map(len, parts)))[::2] / 16_000 + 0.25
+    np.testing.assert_allclose([float(row["start"]) for row in rows], starts, atol=0.15)
 
 
 @pytest.mark.slow

@@ -144,6 +144,7 @@ def plan(
             report(Busy("fitting the baseline, a simple model to compare with"))
             prepared = with_written_texts(ipfs, finish_validation(), draft, written, note)
         publish_validation(prepared, folder)  # in a local run too, whose checkpoints must be those of a paid job
+        report(Busy("storing the model"))
         program_cid = ipfs.add(folder)
         variants, defaults = draft.variants, draft.defaults
         speech = recognizers.kind_of(draft.recipe)

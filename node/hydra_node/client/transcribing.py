@@ -1,0 +1,70 @@
+"""Check the arguments of `Client.transcribe`, fetch its model, and run it so that Ctrl+C stops it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import joblib
+
+from hydra_node.client.jobs import Job
+from hydra_node.errors import InvalidOptionError
+from hydra_node.events import Notice, Topic
+from hydra_node.runner.local_training import run_stoppable
+from hydra_node.session.operation import report_if_canceled
+from hydra_node.system import extras, filesystem, power
+from hydra_node.system.options import require_type
+from hydra_node.transcription import TranscriptFormat
+
+if TYPE_CHECKING:
+    from hydra_node.events import Listener
+    from hydra_node.session.session import Session
+    from hydra_node.transcription.archive import TranscriptionRequest
+
+
+def request_for(
+    files: Sequence[str | Path], out: str | Path, form: str, tiers: Sequence[str], threads: int | None
+) -> TranscriptionRequest:
+    """Return the request for the arguments of `Client.transcribe`. Raises InvalidOptionError."""
+    extras.require("sponsor")
+    from hydra_node.transcription.archive import TranscriptionRequest
+
+    for each in (*files, out):
+        require_type("a file or folder", each, str | Path)
+    if form.lower() not in tuple(TranscriptFormat):
+        raise InvalidOptionError(f"invalid --format {form!r}", expected=", ".join(TranscriptFormat))
+    folder = Path(out).expanduser()
+    if not files or folder.is_file():
+        raise InvalidOptionError(f"--out {out} is a file" if files else "no recording is named", expected="a folder")
+    return TranscriptionRequest(
+        paths=[Path(each).expanduser() for each in files],
+        out=folder,
+        form=TranscriptFormat(form.lower()),
+        tiers=[tiers] if isinstance(tiers, str) else tiers,
+        threads=threads or joblib.cpu_count(),
+    )
+
+
+def transcribe(session: Session, request: TranscriptionRequest, model: Job | str | Path) -> list[Path]:
+    """Carry out a request with a model's folder or with a job's model, and return the files of drafts."""
+    from hydra_node.transcription.archive import transcribe_archive
+
+    require_type("model", model, Job | str | Path)
+    with ExitStack() as stack:
+        stack.enter_context(power.stay_awake())
+
+        def folder() -> Path:
+            if isinstance(model, str | Path):
+                return Path(model).expanduser()
+            export = stack.enter_context(filesystem.scratch_folder("hydra-", filesystem.folder_on_disk())) / "model"
+            model.export(export)
+            return export
+
+        async def work(report: Listener) -> list[Path]:
+            with report_if_canceled(report, Notice("the same command goes on where it stopped", Topic.INTERRUPTED)):
+                return await run_stoppable(partial(transcribe_archive, request, folder, report))
+
+        return session.run(work)

@@ -1,0 +1,44 @@
+"""Draft the transcripts of long recordings with an exported speech model. Start at `archive.transcribe_archive`.
+
+1. `sources` turns the user's files and folders into the recordings to draft, and the files to write.
+2. `pieces` decodes a recording as a stream, and cuts it at its pauses. No more than a minute of sound is in memory.
+3. `archive` gives the pieces to one thread for each core, and notes each result in a `journal`, from which it resumes.
+4. `formats` writes the drafts, and `elan_filling` instead puts them into the empty segments of a person's own file.
+"""
+
+from collections.abc import Sequence
+from enum import StrEnum, auto
+from typing import NamedTuple
+
+from hydra_node.models.speech.alignment import Word
+
+
+class TranscriptFormat(StrEnum):
+    """A format in which drafts are written: for ELAN, for Praat, as subtitles, as a table, or as plain text."""
+
+    EAF = auto()
+    TEXTGRID = auto()
+    SRT = auto()
+    VTT = auto()
+    CSV = auto()
+    TXT = auto()
+
+    @property
+    def suffix(self) -> str:
+        """The ending of a file in this format."""
+        return ".TextGrid" if self is TranscriptFormat.TEXTGRID else f".{self}"
+
+
+class Utterance(NamedTuple):
+    """What a model has heard between two pauses. Times are in seconds, and Whisper gives no `words`."""
+
+    start: float
+    end: float
+    text: str
+    words: Sequence[Word] = ()
+
+    @property
+    def confidence(self) -> float | None:
+        """The model's mean probability for the letters, from 0 to 1, or None if the model gives none."""
+        letters = sum(len(word.text) for word in self.words)
+        return sum(word.confidence * len(word.text) for word in self.words) / letters if letters else None

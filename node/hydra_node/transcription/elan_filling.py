@@ -1,0 +1,116 @@
+"""Put drafts into the empty segments of a person's own ELAN file, and change nothing else that the person wrote."""
+
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+from xml.etree.ElementTree import Element, SubElement
+
+from hydra_node.datasets.annotations import drafts, elan, tiers
+from hydra_node.datasets.annotations.tiers import TierRole
+from hydra_node.transcription.formats import add_annotation, to_xml
+
+_LAST_ID = "lastUsedAnnotationId"
+
+
+class Gap(NamedTuple):
+    """A segment without a text, from `start` to `end` in seconds, and the `name` of its annotation."""
+
+    start: float
+    end: float
+    name: str
+
+
+class ElanForm:
+    """The `text` of an .eaf file, whose empty segments are to be filled. Raises ValueError if it is malformed.
+
+    Args:
+        text: The file's content.
+        wanted: The names of the tiers to fill. By default, they are those that seem to be meant for the transcript.
+
+    Attributes:
+        annotations: The file's tiers and recordings.
+        gaps: The empty segments of each tier that is to be filled, in order.
+    """
+
+    def __init__(self, text: str, wanted: Sequence[str] = ()) -> None:
+        self.annotations = elan.parse(text)
+        self._root = elan.parse_xml(text)
+        self._tiers = {each.get("TIER_ID", ""): each for each in self._root.iter("TIER")}
+        self._spans = elan.find_spans(self._root)
+        self.gaps = {name: found for name in self._choose(wanted) if (found := sorted(self._find_gaps(name)))}
+
+    def _choose(self, wanted: Sequence[str]) -> list[str]:
+        if wanted:
+            return [name for name in self._tiers if any(tiers.is_named(name, each) for each in wanted)]
+        roles = {tier.name: tiers.role_of(tier) for tier in self.annotations.tiers}
+        named = [name for name, role in roles.items() if role is TierRole.TRANSCRIPT]
+        # A tier below another, whose name says nothing, is as likely to be meant for a translation.
+        unnamed = [name for name, role in roles.items() if role is TierRole.UNKNOWN and not self._parent(name)]
+        # An empty tier above the transcript only holds the times.
+        chosen = [name for name in named if not any(self._parent(each) == name for each in named)] or unnamed
+        by_name = {tier.name: tier for tier in self.annotations.tiers}
+        return [name for name in chosen if not tiers.has_single_words(by_name[name])] if named else chosen
+
+    def _parent(self, name: str) -> str:
+        return self._tiers[name].get("PARENT_REF", "")
+
+    def _find_gaps(self, name: str) -> Iterator[Gap]:
+        own = self._tiers[name].findall("ANNOTATION/*")
+        empty = [each for each in own if not each.findtext("ANNOTATION_VALUE", "").strip()]
+        kind = self._tiers[name].get("LINGUISTIC_TYPE_REF")
+        associated = self._root.iterfind("LINGUISTIC_TYPE[@CONSTRAINTS='Symbolic_Association']")
+        if self._parent(name) in self._tiers and kind in (each.get("LINGUISTIC_TYPE_ID") for each in associated):
+            # ELAN creates such an annotation only when somebody types into it, so its parent stands for it.
+            taken = {each.get("ANNOTATION_REF") for each in own}
+            parents = self._tiers[self._parent(name)].iterfind("ANNOTATION/*")
+            empty += [each for each in parents if each.get("ANNOTATION_ID") not in taken]
+        names = (each.get("ANNOTATION_ID", "") for each in empty)
+        return (Gap(*self._spans[each], each) for each in names if each in self._spans)
+
+    def filled(self, texts: Mapping[tuple[str, str], str], moved: tuple[Path, Path] | None) -> bytes:
+        """Return the file with the drafts in its gaps. Call this once.
+
+        Args:
+            texts: The draft for each gap, by its tier and its name.
+            moved: The folder of the original and that of the copy, if the copy is to find the recordings from there.
+        """
+        header = self._root.find("HEADER")
+        assert header is not None, "a file without one names no units"
+        names = {each.get("ANNOTATION_ID", ""): each for each in self._root.iterfind("TIER/ANNOTATION/*")}
+        own = {(tier, each.get("ANNOTATION_ID")) for tier in self.gaps for each in self._tiers[tier].iter()}
+        count = max((int(name[1:]) for name in names if name[1:].isdecimal()), default=0)
+        marks = []
+        for (tier, name), text in texts.items():
+            if not text:
+                continue
+            if (tier, name) in own:
+                target, value = name, _child(names[name], "ANNOTATION_VALUE")
+            else:
+                count += 1
+                target = f"a{count}"
+                value = add_annotation(self._tiers[tier], target, {"ANNOTATION_REF": name})
+            value.text = text
+            marks.append(drafts.mark(tier, target, text))
+        earlier = _child(header, "PROPERTY", NAME=drafts.PROPERTY)
+        earlier.text = " ".join([*(earlier.text or "").split(), *marks])
+        _child(header, "PROPERTY", NAME=_LAST_ID).text = str(count)
+        for link in header.iterfind("*[@RELATIVE_MEDIA_URL]") if moved else ():
+            assert moved is not None
+            link.set("RELATIVE_MEDIA_URL", relative_url(moved[0] / link.attrib["RELATIVE_MEDIA_URL"], moved[1]))
+        return to_xml(self._root)
+
+
+def relative_url(file: Path, folder: Path) -> str:
+    """Return the path of a `file` as ELAN writes it for a document in `folder`."""
+    if file.drive != folder.drive:
+        return file.as_uri()
+    path = Path(os.path.relpath(file, folder)).as_posix()
+    return path if path.startswith("../") else f"./{path}"
+
+
+def _child(parent: Element, tag: str, **attributes: str) -> Element:
+    """Return the first child with this tag and these attributes, which is created if there is none."""
+    found = (each for each in parent.iterfind(tag) if attributes.items() <= each.attrib.items())
+    child = next(found, None)
+    return SubElement(parent, tag, attributes) if child is None else child
