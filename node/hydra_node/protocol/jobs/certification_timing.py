@@ -124,8 +124,9 @@ def application_seconds(spec: TrainingSpec, clock: CommitteeTiming, duration: in
 
     An honest trainer downloads and tests the model before it applies. Without the wait, trainers that skip this test
     would get all the places. The wait grows with the model's size, and is at most a tenth of the job's `duration`.
+    A hosted network has no strangers to keep out, so its jobs begin with whoever is ready.
     """
-    model_bytes = spec.frozen_bytes + 4 * spec.parameters
+    model_bytes = 0 if clock == HOSTED_TIMING else spec.frozen_bytes + 4 * spec.parameters
     needed = clock.application_seconds + model_bytes / clock.link_speed
     return min(needed, duration / 10) if clock.application_seconds else 0.0
 

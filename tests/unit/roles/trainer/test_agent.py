@@ -247,3 +247,10 @@ async def test_a_join_is_repeated_until_a_lagging_endpoint_shows_it(
     assert events.empty()
     await join(trainer)
     assert events.get_nowait()[0] == "joined"
+
+
+def test_a_hosted_job_does_not_wait_longer_for_a_large_model():
+    spec = SimpleNamespace(frozen_bytes=800_000_000, parameters=2_000_000)
+    clocks = certification_timing.HOSTED_TIMING, certification_timing.PUBLIC_TIMING
+    hosted, public = (certification_timing.application_seconds(spec, each, duration=7 * 86_400) for each in clocks)
+    assert hosted == 5 and public > 400

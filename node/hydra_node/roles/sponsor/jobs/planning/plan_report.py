@@ -23,7 +23,7 @@ from hydra_node.events import Listener, Notice, Plan
 from hydra_node.models import phones
 from hydra_node.protocol.jobs.certification_timing import describe_best_effort
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
-from hydra_node.protocol.jobs.estimate import ResourceEstimate, estimate, fully_seated
+from hydra_node.protocol.jobs.estimate import LAN_SPEED, ResourceEstimate, estimate, fully_seated
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance
 from hydra_node.roles.sponsor.jobs.planning.plan import DEFAULT_AUDIT_RATE, JobPlan
@@ -190,10 +190,11 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: Resour
     spec = plan.spec
     memory = profiler.TRAINER_RUNTIME_BYTES + profiler.state_bytes(spec, profiler.TRAINER_VECTORS) + plan.working_bytes
     duration = _describe_duration(plan, needs)
+    link_speed = LAN_SPEED if plan.crowd.links == "lan" else spec.min_link_speed
     lines = {
         "exchange": f"{spec.codec} vectors of {decimal(vector_format(spec).width)}",
         "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one core here",
-        "sizes": _describe_sizes(plan, _duration(plan, needs), spec.min_trainers),
+        "sizes": _describe_sizes(plan, _duration(plan, needs), spec.min_trainers, needs.download_bytes / link_speed),
         "seats": _describe_seats(plan, needs, seated_needs),
         "local": _compare_with_local(plan, needs, seated_needs),
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
@@ -207,12 +208,14 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: Resour
     return lines
 
 
-def _describe_sizes(plan: JobPlan, duration: timedelta, machines: int) -> str:
+def _describe_sizes(plan: JobPlan, duration: timedelta, machines: int, download_seconds: float = 0) -> str:
     """Say what each way to train on some speech would take, given the planned job's `duration` on some `machines`."""
+    training_seconds = max(0, duration.total_seconds() - download_seconds)
     sizes = []
     for variant in plan.variants:
         work = variant.relative_passes * variant.mean_cost(variant.relative_passes * _passes(plan), machines)
-        estimated = timedelta(seconds=round(duration.total_seconds() * work / _mean_cost(plan, machines)))
+        download = download_seconds * (variant.relative_cost if variant.model else 1)  # a costlier model is larger
+        estimated = timedelta(seconds=round(download + training_seconds * work / _mean_cost(plan, machines)))
         name = variant.model or ("--quick" if variant.is_quick else "the default job")
         sizes.append(f"{name} {estimated} in {variant.gigabytes} GB")
     return f"{', '.join(sizes)}; a longer job makes fewer errors" if sizes else ""
