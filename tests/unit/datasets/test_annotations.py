@@ -270,3 +270,9 @@ def test_a_mark_is_removed(mark):
 )
 def test_speech_is_no_mark(text):
     assert marks.find(text) == []
+
+
+def test_a_tab_inside_an_exported_text_does_not_cut_it_short():
+    lines = ["tx\tAnn\t1.0\t2.0\tone", "tx\tAnn\t3.0\t4.0\ttwo\tthree", "tx\tAnn\t5.0\t6.0\tfour"]
+    with pytest.raises(ValueError, match="line 2 has several texts"):
+        elan_text.parse("\n".join(lines))

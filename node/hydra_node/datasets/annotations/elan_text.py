@@ -163,6 +163,8 @@ def _without_heading(lines: Sequence[_Line]) -> Iterator[tuple[str, Segment]]:
         name = names[0] if names and names[0] else _UNNAMED_TIER
         speaker = tiers.as_speaker("".join(names[1:])) or tiers.speaker_in(name)
         text, *further = line.cells[times[-1] + 1 :] or [""]
+        if any(each and not each.lower().endswith(".eaf") for each in further):
+            raise ValueError(f"line {line.number} has several texts; remove the tab or the column after the transcript")
         file = next((each for each in further if each.lower().endswith(".eaf")), "")
         yield file, Segment(start, start + second if is_duration else second, text, speaker, name)
 
