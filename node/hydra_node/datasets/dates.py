@@ -28,7 +28,7 @@ _EPOCH = datetime(1970, 1, 1)
 _SECOND = timedelta(seconds=1)
 EARLIEST = (datetime.min - _EPOCH) // _SECOND
 LATEST = (datetime.max - _EPOCH) // _SECOND
-_MAX_DEVIATIONS = 3
+MAX_DEVIATIONS = 3
 _FIRST_SHORT_YEAR = 1950
 _MAX_SHORT_SPAN = 80 * YEAR  # beyond this, years of two digits probably lie on both sides of `_FIRST_SHORT_YEAR`
 _REWRITE = "write dates as 2024-12-31"
@@ -239,7 +239,7 @@ def date_features(seconds: NDArray[np.float64], mean: float, scale: float) -> ND
     is_missing = np.isnan(seconds)
     seconds = np.nan_to_num(seconds)
     # A model is used after the period that it was trained on. Without a limit, the trend would outweigh all else.
-    trend = np.clip((seconds - mean) / scale, -_MAX_DEVIATIONS, _MAX_DEVIATIONS)
+    trend = np.clip((seconds - mean) / scale, -MAX_DEVIATIONS, MAX_DEVIATIONS)
     weekday = np.equal.outer(seconds % WEEK // DAY, np.arange(7))
     known = np.column_stack([trend, *_cycle(seconds, YEAR), *_cycle(seconds, DAY), weekday])
     known[is_missing] = 0

@@ -1,7 +1,7 @@
 """Hydra's own small networks, `mlp` and `cnn`, which train from scratch on tables, arrays or small images.
 
-Start at `draft`. `exported.small_model` repeats the layers in NumPy, so a change to a layer must be made there too.
-The `mlp` for a table is defined in the package `tables`.
+Start at `draft`. `exported.small_model` repeats the layers in NumPy, and `exported.onnx_model` in ONNX, so a change to
+a layer must be made there too. The `mlp` for a table is defined in the package `tables`.
 """
 
 import dataclasses

@@ -14,6 +14,8 @@ from hydra_node.errors import UnsupportedModelError
 
 RECIPE_FILE = "recipe.json"
 WEIGHTS_FILE = "model.safetensors"
+ADAPTER_FOLDER = "adapter"
+ADAPTER_FILE = "adapter_model.safetensors"
 TEMPLATE_FILE = "chat_template.jinja"
 ORIGINAL_TEMPLATE_FILE = "chat_template.original.txt"
 """Where an export puts an untrusted sponsor's chat template. No library reads a file of this name, so it never runs."""
@@ -28,6 +30,7 @@ SETTINGS = ("tokenizer_config.json", "special_tokens_map.json", "preprocessor_co
 EXPORTED_FILES = (
     *("config.json", WEIGHTS_FILE, *VOCABULARIES, *SETTINGS),
     *(TEMPLATE_FILE, ORIGINAL_TEMPLATE_FILE, ORIGINAL_TOOLS_FILE),
+    *(f"{ADAPTER_FOLDER}/{name}" for name in ("adapter_config.json", ADAPTER_FILE)),
 )
 """The only file names that are copied from a rebuilt transformers model into an export."""
 
@@ -207,6 +210,11 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     columns: tuple[Column, ...] = ()
     prompt_format: PromptFormat = PromptFormat.PLAIN
     ctc: CtcLayout | None = None
+
+    @property
+    def has_adapter(self) -> bool:
+        """Whether an export also holds the LoRA adapters alone. A speech model differs from its base in more."""
+        return bool(self.lora) and self.task is not Task.TRANSCRIPTION
 
     def describe(self) -> str:
         """Return which weights are trained, such as "LoRA rank 8"."""

@@ -72,6 +72,7 @@ def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bo
         # A sandbox that was taken over could add a transformers.py, which the model card's example would import.
         for name in EXPORTED_FILES:
             if (scratch / name).is_file():
+                (folder / name).parent.mkdir(exist_ok=True)
                 filesystem.replace(scratch / name, folder / name)
 
 

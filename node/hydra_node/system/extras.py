@@ -36,6 +36,7 @@ MODULES = {
         *_MODELS,
         "av",
         "jiwer",
+        "onnx",
         "pandas",
         "peft",
         "scipy",

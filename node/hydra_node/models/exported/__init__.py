@@ -6,4 +6,5 @@ the export's `predict.py`. Two modules are copied into that code word for word, 
 
 `weights` validates and describes an exported `mlp` or `cnn`. `baseline_model` stores the baseline, the cheap
 scikit-learn model that is exported if training does not beat it. `data_terms` records the training data's licenses.
+`onnx_model` also writes a small model for ONNX Runtime, with `onnx_features` and `onnx_graph`.
 """

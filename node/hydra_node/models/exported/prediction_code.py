@@ -11,7 +11,7 @@ from importlib import resources
 from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.exporting.card import escape_markdown
 from hydra_node.models.exported.baseline_model import BASELINE_FILE, BaselineMethod
-from hydra_node.models.recipe import NetworkRecipe, PromptFormat, Task, TransformersRecipe
+from hydra_node.models.recipe import ADAPTER_FOLDER, NetworkRecipe, PromptFormat, Task, TransformersRecipe
 
 _SHARED_IMPORT = re.compile(r"^from (hydra_node[\w.]+)\.(\w+) import .+\n", re.MULTILINE)
 _LOAD_TEXT_MODEL = """\
@@ -140,6 +140,20 @@ def predict(prompt):
     tokens = model.generate(input_ids=ids, attention_mask=ids.new_ones(ids.shape))
     return tokenizer.decode(tokens[0, ids.shape[1] :], skip_special_tokens=True)
 """
+_ADAPTER = """\
+The folder `{folder}` holds only what was trained. Replace `BASE MODEL` with the base model that is named above.
+If that is an earlier job or export, use its export at that step, and not the pretrained model from which it started:
+```python
+from peft import PeftModel
+from transformers import AutoConfig, {auto_class}{imports}
+
+config = AutoConfig.from_pretrained(".")
+base = {auto_class}.from_pretrained(
+    "BASE MODEL", config=config, dtype="float32", {option}
+)
+model = PeftModel.from_pretrained(base, "{folder}")
+```
+"""
 _LOAD_ARRAYS = f"""\
 import json
 from safetensors import safe_open
@@ -189,7 +203,18 @@ def describe_usage(recipe: TransformersRecipe) -> str:
     """Return the Markdown section of a model card that shows how to run a trained transformers model without Hydra."""
     code = f"```python\n{prediction_code(recipe)}```\n"
     faster = _ONNX if recipe.ctc else _FASTER_WHISPER if recipe.task is Task.TRANSCRIPTION else ""
-    return "\n".join(filter(None, (_introduction(recipe), code, faster)))
+    return "\n".join(filter(None, (_introduction(recipe), code, faster, _adapter_usage(recipe))))
+
+
+def _adapter_usage(recipe: TransformersRecipe) -> str:
+    if not recipe.has_adapter:
+        return ""
+    if recipe.task.generates:
+        imports, option = ", GenerationConfig", 'generation_config=GenerationConfig.from_pretrained(".")'
+    else:
+        imports, option = "", "ignore_mismatched_sizes=True"  # the adapter replaces the head
+    auto_class = recipe.task.traits.auto_class
+    return _ADAPTER.format(folder=ADAPTER_FOLDER, auto_class=auto_class, imports=imports, option=option)
 
 
 def _copy_of(module: str, package: str = "hydra_node.models.exported") -> str:

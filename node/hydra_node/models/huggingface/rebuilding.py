@@ -19,9 +19,10 @@ from hydra_node.compute import pretrained
 from hydra_node.compute.engine import serialization
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.huggingface import base_model, processor_files
-from hydra_node.models.recipe import WEIGHTS_FILE, TransformersRecipe
+from hydra_node.models.recipe import ADAPTER_FILE, ADAPTER_FOLDER, WEIGHTS_FILE, TransformersRecipe
 
 _ADAPTER_NAME = "default"
+_PEFT_PREFIX = "base_model.model."
 
 
 def save_transformers(
@@ -30,7 +31,7 @@ def save_transformers(
     """Write a model, with any adapters merged, and its tokenizer or image processor.
 
     The weights are written in float32 whatever the base model's type, because what a short job has changed is often
-    smaller than the gap between two numbers of 16 bits.
+    smaller than the gap between two numbers of 16 bits. The adapters are also written alone, in peft's format.
 
     Args:
         recipe: The job's task and adapters.
@@ -49,6 +50,8 @@ def save_transformers(
         model = _Model.build(recipe, config, tensors)
         if recipe.lora:
             model.add_adapters()
+        if recipe.has_adapter:
+            model.save_adapters(folder / ADAPTER_FOLDER)
         model.save(folder)
         if model.skeleton.can_generate():
             model.skeleton.generation_config.save_pretrained(folder)
@@ -68,6 +71,7 @@ class _Model:
         stored_names: The name in `file` of each tensor. Elsewhere, names are those of the model without adapters.
         skeleton: The model, with placeholders for its weights.
         placeholders: The model's tensors that a checkpoint holds. Tied ones appear once.
+        adapted: peft's wrapper of the skeleton, once there is one.
     """
 
     recipe: TransformersRecipe
@@ -75,6 +79,7 @@ class _Model:
     stored_names: Mapping[str, str]
     skeleton: Any
     placeholders: Mapping[str, Tensor]
+    adapted: Any = None
 
     @classmethod
     def build(cls, recipe: TransformersRecipe, config: Any, file: Path) -> Self:
@@ -99,8 +104,8 @@ class _Model:
 
     def add_adapters(self) -> None:
         """Add the trained adapters to the skeleton."""
-        adapted = base_model.select_trainable(self.skeleton, self.recipe)
-        for name, adapter in adapted.named_parameters():
+        self.adapted = base_model.select_trainable(self.skeleton, self.recipe)
+        for name, adapter in self.adapted.named_parameters():
             if ".lora_" in name:
                 adapter.copy_(self._read(name))
 
@@ -117,6 +122,30 @@ class _Model:
             dtype = torch.float32 if placeholder.is_floating_point() else placeholder.dtype
             templates[name] = placeholder.to("meta", dtype)
         _write_tensors(folder / WEIGHTS_FILE, templates, self._merged)
+
+    def save_adapters(self, folder: Path) -> None:
+        """Write all that was trained into a new folder, in float32, for `peft.PeftModel.from_pretrained`."""
+        settings = self.adapted.peft_config[_ADAPTER_NAME]
+        tensors = {
+            name.removeprefix(_PEFT_PREFIX).replace(f".{_ADAPTER_NAME}.", "."): adapter
+            for name, adapter in self.adapted.named_parameters()
+            if f".{_ADAPTER_NAME}." in name
+        }
+        head = {name.rpartition(".")[0] for name, each in self.placeholders.items() if each.requires_grad}
+        settings.modules_to_save = sorted(head) or None
+        tensors |= {name: self._merged(name) for name in self.placeholders if name.rpartition(".")[0] in head}
+        if self.recipe.trained_tokens:
+            # If the output layer is tied, this is the embedding, from which peft ties it again.
+            name = next(name for name, each in self.placeholders.items() if self._has_trained_rows(each))
+            layer = name.removesuffix(".weight")
+            tokens = list(self.recipe.trained_tokens)
+            settings.trainable_token_indices = {layer: tokens}
+            tensors[f"{layer}.token_adapter.trainable_tokens_delta"] = self._merged(name)[tokens]  # not differences
+        settings.inference_mode = True
+        settings.base_model_name_or_path = None
+        settings.save_pretrained(folder)
+        prefixed = {_PEFT_PREFIX + name: tensor for name, tensor in tensors.items()}
+        _write_tensors(folder / ADAPTER_FILE, prefixed, prefixed.__getitem__)
 
     def _merged(self, name: str) -> Tensor:
         """Return a tensor with what its adapter learned."""

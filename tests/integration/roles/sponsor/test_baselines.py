@@ -5,6 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
+import onnxruntime
 import pandas as pd
 import pytest
 
@@ -68,9 +69,13 @@ def test_a_table_s_free_model_predicts_what_was_reported(client, tmp_path, rule,
 
     [outcome] = client.evaluate(tmp_path / "out", test=save_table(tmp_path / "test.parquet", test))
     answers = np.array(predictions(tmp_path / "out", test))
+    session = onnxruntime.InferenceSession(tmp_path / "out/model.onnx")
+    in_onnx, *_ = session.run(None, {name: test[name].to_numpy() for name in ("x", "y", "town")})
     if outcome.metric is Metric.ACCURACY:
         assert outcome.overall.score.value == np.mean(answers == test.label) > 0.85
+        assert in_onnx.tolist() == answers.tolist()
     else:
+        np.testing.assert_allclose(in_onnx, answers, atol=0.01)
         assert outcome.overall.score.value == pytest.approx(np.mean((answers - test.label) ** 2) ** 0.5, rel=0.01)
         assert outcome.overall.score.value < test.label.std() / 2
 

@@ -1,4 +1,4 @@
-"""The card's code computes what Hydra's reader and PyTorch do."""
+"""The card's code and the ONNX graph compute what Hydra's reader and PyTorch do."""
 
 import io
 from datetime import date, datetime
@@ -6,6 +6,8 @@ from functools import partial
 
 import msgspec
 import numpy as np
+import onnx
+import onnxruntime
 import pytest
 import torch
 from msgspec.structs import replace
@@ -19,6 +21,7 @@ from hydra_node.datasets.features import to_features
 from hydra_node.datasets.readers.values import converter
 from hydra_node.errors import HydraError
 from hydra_node.models import builtin
+from hydra_node.models.exported.onnx_model import write_onnx
 from hydra_node.models.exported.prediction_code import prediction_code
 from hydra_node.models.exported.weights import write_description
 from hydra_node.models.recipe import RECIPE_KEY, WEIGHTS_FILE, NetworkRecipe, SmallModel, TableLayout
@@ -34,6 +37,7 @@ category = partial(Column, "x", "category")
 def save(folder, recipe, tensors):
     save_file(tensors, folder / WEIGHTS_FILE, {RECIPE_KEY: msgspec.json.encode(recipe).decode()})
     write_description(folder, recipe)
+    write_onnx(folder, recipe)
 
 
 def export(folder, columns, rows, network=SmallModel.MLP):
@@ -53,7 +57,22 @@ def export(folder, columns, rows, network=SmallModel.MLP):
     recipe = NetworkRecipe(network, (*columns, LABEL), layout)
     save(folder, recipe, module.state_dict())
     (folder / "README.md").write_text(f"```python\n{prediction_code(recipe)}\n```", encoding="utf-8")
+    onnx.checker.check_model(folder / "model.onnx", full_check=True)
+    if columns[0].kind != "image":
+        inputs = [raw_input(each, [row[each.name] for row in typed]) for each in columns]
+        np.testing.assert_allclose(run_onnx(folder, "probabilities", *inputs), expected, atol=1e-5)
     return expected
+
+
+def raw_input(column, values):
+    if column.kind == "category":
+        return np.array(["" if each is None else column.names[each] for each in values], object)
+    return np.array(values, np.float32 if column.kind == "array" else np.float64)
+
+
+def run_onnx(folder, output, *inputs):
+    session = onnxruntime.InferenceSession(folder / "model.onnx")
+    return session.run([output], dict(zip((each.name for each in session.get_inputs()), inputs, strict=True)))[0]
 
 
 def assert_predicts(folder, rows, expected):
@@ -99,6 +118,7 @@ def test_any_name_works_and_none_reaches_the_code(tmp_path):
 
 def test_an_unknown_category_is_reported_and_a_gap_is_not(tmp_path):
     expected = export(tmp_path, [category(names=("Ayr", "Ely"))], [{"x": None}])
+    assert run_onnx(tmp_path, "unknown", np.array(["Ayr", "ayr", ""])).tolist() == [[False], [True], [False]]
     with pytest.warns(match="'x': 1 unknown.*ayr"):
         assert_predicts(tmp_path, [{"x": "ayr"}, {"x": ""}], np.tile(expected, (2, 1)))
 
@@ -118,6 +138,8 @@ def test_photos_of_any_size_mode_and_rotation(tmp_path, network, shape):
     expected = export(tmp_path, [Column("x", "image", shape=shape)], rows, network)
     assert_predicts(tmp_path, files, expected)
     assert_predicts(tmp_path, list(map(Image.open, files)), expected)
+    # The graph resizes like Pillow, which however rounds between its two passes.
+    np.testing.assert_allclose(run_onnx(tmp_path, "probabilities", np.array(photos[:1])), expected[:1], atol=0.003)
 
 
 @pytest.mark.parametrize(("network", "shape"), [("mlp", (5,)), ("mlp", (2, 1, 2, 2)), ("cnn", (2, 4, 5))])

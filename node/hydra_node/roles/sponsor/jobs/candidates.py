@@ -26,7 +26,14 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported.baseline_model import BASELINE_FILE, BaselineMethod, BaselineModel
-from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, Recipe, TransformersRecipe, decode_recipe
+from hydra_node.models.recipe import (
+    ADAPTER_FOLDER,
+    RECIPE_FILE,
+    ModuleRecipe,
+    Recipe,
+    TransformersRecipe,
+    decode_recipe,
+)
 from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.models.speech import recognizers
 from hydra_node.models.speech.alphabet import Spelling
@@ -165,6 +172,7 @@ class ExportCandidates:
             return folder
         needs_pretrained_model = validation.baseline.method == BaselineMethod.EMBEDDINGS
         folder = self._save("free", self.program.read_parameters() if needs_pretrained_model else None)
+        filesystem.discard(folder / ADAPTER_FOLDER)
         (folder / BASELINE_FILE).write_bytes(validation.baseline_model)
         model = BaselineModel.read(folder)
         assert model is not None

@@ -86,7 +86,10 @@ def write_folder(candidates: ExportCandidates, folder: Path, outcome: Outcome | 
     baseline_model = BaselineModel.read(folder)
     write_script(folder, recipe, baseline_model.method if baseline_model else None)
     if isinstance(recipe, NetworkRecipe):
+        from hydra_node.models.exported.onnx_model import write_onnx  # importing onnx takes a second
+
         write_description(folder, recipe)
+        write_onnx(folder, recipe)
     (folder / CARD_FILE).write_bytes(card)
     data_terms.save(folder, trained.spec.provenance.data_terms)
     if trained.metrics:

@@ -1,5 +1,7 @@
 """An export holds exactly what was trained, in float32, whatever its base model's type."""
 
+import re
+
 import numpy as np
 import pytest
 import safetensors.torch
@@ -13,6 +15,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.models import saving
 from hydra_node.models.compiler import draft_model
+from hydra_node.models.exported.prediction_code import describe_usage
 from hydra_node.models.options import TrainingOptions
 from hydra_node.roles.sponsor.jobs import trained_model
 from tests.support.training.exports import export_folder
@@ -59,7 +62,7 @@ def create_job(ipfs, base, data, lora=2):
         ("bert", {}, CLASSES, torch.float16),
     ],
 )
-def test_the_merged_model_equals_the_trained_one(ipfs, tmp_path, kind, config, data, dtype):
+def test_the_merged_model_and_the_adapter_equal_the_trained_one(ipfs, tmp_path, monkeypatch, kind, config, data, dtype):
     base = save_base(kind, tmp_path / "base", dtype, **config)
     module, program, parameters = create_job(ipfs, base, data)
     recipe = saving.read_recipe(program)
@@ -74,6 +77,11 @@ def test_the_merged_model_equals_the_trained_one(ipfs, tmp_path, kind, config, d
     inputs = {"input_ids": torch.tensor([[2, 7, 5, 256, 3]])}
     expected = module(**inputs).logits
     assert (merged(**inputs).logits - expected).abs().max() <= 1e-5 * expected.abs().max()
+
+    monkeypatch.chdir(tmp_path)
+    _, code = re.findall(r"```python\n(.*?)```", describe_usage(recipe), re.DOTALL)
+    exec(code.replace('"BASE MODEL"', repr(str(base))), card := {})
+    assert (card["model"](**inputs).logits - expected).abs().max() <= 1e-5 * expected.abs().max()
 
 
 def test_weights_of_16_bits_are_widened_and_stay_tied(ipfs, tmp_path):
