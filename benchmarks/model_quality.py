@@ -190,14 +190,14 @@ class Trial:
         labels = with_role(self.columns, "label")
         if not labels:
             return self._score(parameters=None)
+        metric = "rmse" if labels[0].kind == "number" else "accuracy"
         if not any(column.kind in ("text", "image") for column in with_role(self.columns, "input")):
-            metric = "rmse" if labels[0].kind == "number" else "accuracy"
             return metric, free_baselines.table_score(self.columns, self.train, self.test)
         # The untrained job's export has the pretrained weights, and a processor with the job's image size.
         program = open_program(self.ipfs, self._plan.spec)
         with tempfile.TemporaryDirectory() as folder:
             save_model(program, program.read_parameters(), Path(folder), is_own=True)
-            return "accuracy", free_baselines.pretrained_accuracy(folder, self.columns, self.train, self.test)
+            return metric, free_baselines.pretrained_score(folder, self.columns, self.train, self.test)
 
 
 def split(data: sharded.DatasetReader, rows: int, test_rows: int | None, seed: int) -> tuple[list[Row], list[Row]]:
@@ -233,7 +233,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--test-rows", type=int, help=f"default: up to {TEST_ROWS}, or {CHAT_TEST_ROWS} chats")
     parser.add_argument("--seeds", type=int, default=1)
     parser.add_argument("--model", default=AUTO_MODEL, help="a job that names its model never exports a baseline")
-    parser.add_argument("--regress", default="", metavar="COLUMN", help="predict this column of a table, as a number")
+    parser.add_argument("--regress", default="", metavar="COLUMN", help="predict this column, as a number")
     parser.add_argument("--image-size", type=int, help="for all contenders; half the side takes a quarter of the time")
     parser.add_argument("--contenders", nargs="+", type=Contender, default=DEFAULT_CONTENDERS)
     parser.add_argument("--separately", action="store_true")

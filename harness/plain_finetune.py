@@ -26,6 +26,7 @@ MICRO_BATCH_TOKENS = 768
 CLASSES: dict[Task, Any] = {
     Task.CAUSAL_LM: transformers.AutoModelForCausalLM,
     Task.TEXT_CLASSIFICATION: transformers.AutoModelForSequenceClassification,
+    Task.REGRESSION: transformers.AutoModelForSequenceClassification,
     Task.IMAGE_CLASSIFICATION: transformers.AutoModelForImageClassification,
 }
 Example = dict[str, Any]
@@ -41,6 +42,9 @@ class PlainModel:
         self.model = CLASSES[self.settings.task].from_pretrained(folder, dtype=torch.float32)
         loader: Any = transformers.AutoImageProcessor if self.vision else transformers.AutoTokenizer
         self.processor = loader.from_pretrained(folder, **({} if self.vision else {"padding_side": "right"}))
+        self.scale, self.offset = data.recipe.output_scaling or (1.0, 0.0)
+        if self.task is Task.REGRESSION:
+            self._standardize_output()
 
     def train(self, note: Callable[[str], None]) -> None:
         """Train on the job's batches with dropout off, as jobs do."""
@@ -72,14 +76,15 @@ class PlainModel:
     @torch.no_grad()
     def evaluate(self) -> dict[str, float]:
         """Return the held-out loss per label or token and, for a classifier, the accuracy."""
+        classifies = not self.generative and self.task is not Task.REGRESSION
         loss = correct = total = 0
         for batch, targets in self._micro_batches(self.data.held_out):
             output = self.model(**batch)
             loss += output.loss.item() * targets
-            if not self.generative:
+            if classifies:
                 correct += int((output.logits.argmax(-1) == batch["labels"]).sum())
             total += targets
-        return {"loss": loss / total} | ({} if self.generative else {"accuracy": correct / total})
+        return {"loss": loss / total} | ({"accuracy": correct / total} if classifies else {})
 
     def weights(self) -> torch.Tensor:
         """Merge any adapters into the model and return a copy of all parameters as one vector."""
@@ -88,6 +93,14 @@ class PlainModel:
                 _merge_token_rows(self.model)
             self.model = self.model.merge_and_unload()
         return torch.cat([each.detach().flatten() for _, each in sorted(self.model.named_parameters())])
+
+    @torch.no_grad()
+    def _standardize_output(self) -> None:
+        """An export predicts in the labels' unit, whereas training and its loss use standardized labels."""
+        *_, head = (layer for layer in self.model.modules() if isinstance(layer, torch.nn.Linear))
+        head.weight.div_(self.scale)
+        if head.bias is not None:
+            head.bias.sub_(self.offset).div_(self.scale)
 
     def _select_trainable(self) -> None:
         model, rank = self.model, self.settings.lora
@@ -131,6 +144,8 @@ class PlainModel:
 
     def _label(self, row: Row) -> Any:
         [column] = with_role(self.data.columns, "label")
+        if column.kind == "number":
+            return (row[column.name] - self.offset) / self.scale
         return self.model.config.label2id[column.names[row[column.name]]]
 
     def _example(self, row: Row, window: int) -> Example:

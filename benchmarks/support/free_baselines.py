@@ -10,7 +10,7 @@ import transformers
 from sklearn.ensemble import HistGradientBoostingClassifier, HistGradientBoostingRegressor
 from sklearn.exceptions import ConvergenceWarning
 from sklearn.feature_extraction.text import TfidfVectorizer
-from sklearn.linear_model import LogisticRegression
+from sklearn.linear_model import LogisticRegression, Ridge
 from sklearn.metrics import accuracy_score, root_mean_squared_error
 from sklearn.model_selection import GridSearchCV, KFold
 from sklearn.svm import LinearSVC
@@ -37,11 +37,11 @@ def table_score(columns: Sequence[Column], train: Sequence[Row], test: Sequence[
     return float(metric([row[label.name] for row in test], model.predict(unknown)))
 
 
-def pretrained_accuracy(folder: str, columns: Sequence[Column], train: Sequence[Row], test: Sequence[Row]) -> float:
-    """Return the test accuracy of the baseline for texts or photos that cross-validates best on `train`.
+def pretrained_score(folder: str, columns: Sequence[Column], train: Sequence[Row], test: Sequence[Row]) -> float:
+    """Return the test accuracy or error of the baseline for texts or photos that cross-validates best on `train`.
 
     The candidates are a tuned logistic regression on the mean embedding of the model in `folder` and, for texts,
-    a tuned linear support vector machine on character n-grams.
+    a tuned linear support vector machine on character n-grams. For a number, both are ridge regressions.
     """
     inputs = with_role(columns, "input")
     [label] = with_role(columns, "label")
@@ -61,9 +61,13 @@ def pretrained_accuracy(folder: str, columns: Sequence[Column], train: Sequence[
     results = []
     with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
         for features, model, penalties in candidates:
-            search = GridSearchCV(model, {"C": penalties}, cv=KFold(5)).fit(features[:size], labels[:size])
+            search = GridSearchCV(model, {"C": penalties}, cv=KFold(5))
+            if label.kind == "number":
+                grid = {"alpha": np.logspace(-1, 4, 11)}
+                search = GridSearchCV(Ridge(), grid, scoring="neg_root_mean_squared_error", cv=KFold(5))
+            search.fit(features[:size], labels[:size])
             results.append((search.best_score_, search.score(features[size:], labels[size:])))
-    return float(max(results)[1])
+    return abs(float(max(results)[1]))
 
 
 @torch.no_grad()

@@ -5,7 +5,7 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.system import terminal
 
 SUPPORTED_TASKS = (
-    "text or image classification, language modeling and chat, "
+    "text or image classification, regression on texts, language modeling and chat, "
     "transcription, or classification and regression on tables"
 )
 """What jobs can train, for the errors that refuse anything else."""

@@ -221,7 +221,7 @@ def _find_candidates(
         embeddings = embeddings._replace(rows=embeddings.rows[ascending], values=embeddings.values[ascending])
         labels = np.array([row[label.name] for row in data.read(embeddings.rows)])
         yield embedding_candidate(embeddings, labels, label)
-    if recipe.task is Task.TEXT_CLASSIFICATION:
+    if recipe.task in (Task.TEXT_CLASSIFICATION, Task.REGRESSION):
         lengths = [len(text_of(recipe, row)) for row in data.read(np.sort(split.validation))]
         rows = _sample_rows(split, int(_MAX_CHARACTERS / (1 + np.mean(lengths))))
         cells = [(text_of(recipe, row), row[label.name]) for row in data.read(rows)]
@@ -238,27 +238,28 @@ def _sample_rows(split: Split, affordable: int) -> Indices:
 
 
 def ngram_candidate(rows: Indices, texts: Sequence[str], labels: Labels, label: Column) -> Candidate:
-    """Return a candidate baseline for `texts`: a linear support vector machine on the TF-IDF of character n-grams."""
-    buckets, used, idf = choose_ngrams(texts, _MAX_NGRAM_WEIGHTS // len(label.names))
+    """Return a candidate baseline for `texts`: a linear model on the TF-IDF of character n-grams."""
+    buckets, used, idf = choose_ngrams(texts, _MAX_NGRAM_WEIGHTS // max(1, len(label.names)))
     features = ngram_features(texts, buckets, used, idf)
 
     def fit(features: Any, labels: Labels) -> BaselineModel:
-        arrays = _fit_linear(LinearSVC(C=0.7, tol=0.01, random_state=0), features, labels, label)
+        estimator = Ridge() if label.kind == "number" else LinearSVC(C=0.7, tol=0.01, random_state=0)
+        arrays = _fit_linear(estimator, features, labels, label)
         return BaselineModel(BaselineMethod.NGRAMS, arrays | {"bucket": used, "idf": idf}, list(label.names), buckets)
 
     return Candidate(BaselineMethod.NGRAMS, rows, features, labels, fit)
 
 
 def embedding_candidate(embeddings: FrozenEmbeddings, labels: Labels, label: Column) -> Candidate:
-    """Return a candidate baseline: a logistic regression on the pretrained model's frozen `embeddings` of some rows."""
-    from hydra_node.models.huggingface.linear_probe import fit_logistic
+    """Return a candidate baseline: a linear model on the pretrained model's frozen `embeddings` of some rows."""
+    from hydra_node.models.huggingface.linear_probe import fit_layer
 
     def as_model(weight: NDArray[Any], bias: NDArray[Any]) -> BaselineModel:
         arrays = {"weight": weight.astype(np.float32), "bias": bias.astype(np.float32)}
         return BaselineModel(BaselineMethod.EMBEDDINGS, arrays, list(label.names))
 
     def fit(features: Any, labels: Labels) -> BaselineModel:
-        layer = fit_logistic(features, labels, len(label.names), embeddings.inverse_penalty)
+        layer = fit_layer(features, labels, max(1, len(label.names)), embeddings.inverse_penalty)
         return as_model(*layer)
 
     probe = as_model(*embeddings.probe) if embeddings.probe else None

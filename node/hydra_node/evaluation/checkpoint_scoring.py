@@ -77,7 +77,7 @@ class CheckpointScorer:
         if not scores or not all(math.isfinite(value) for each in scores for value in each):
             return {"loss": None}
         loss = estimate(Metric.LOSS, [Prediction(each.loss, each.targets) for each in scores])
-        if isinstance(self.recipe, NetworkRecipe) and self.recipe.output_scaling:
+        if not isinstance(self.recipe, ModuleRecipe) and self.recipe.output_scaling:
             scale, _ = self.recipe.output_scaling
             error = estimate(Metric.RMSE, [Prediction(abs(each.loss) * scale**2, 1) for each in scores])
             return {"loss": loss.value, "rmse": error.value, "low": error.low, "high": error.high}
@@ -90,9 +90,9 @@ class CheckpointScorer:
         """Return whether the model is a classifier. The share of correct tokens would flatter one that writes text."""
         if isinstance(self.recipe, ModuleRecipe):
             return all("correct" in graphs.evaluation.outputs for graphs in self.model.program.graphs.values())
-        if isinstance(self.recipe, NetworkRecipe):
-            return not self.recipe.output_scaling
-        return not self.recipe.task.generates
+        if self.recipe.output_scaling:
+            return False
+        return isinstance(self.recipe, NetworkRecipe) or not self.recipe.task.generates
 
     def _criterion(self) -> Criterion:
         is_classifier = self._has_accuracy() and not isinstance(self.recipe, ModuleRecipe)

@@ -44,8 +44,10 @@ A sponsor's own module can be run only by the sponsor's own code.
 
 def metric_of(recipe: KnownRecipe) -> Metric:
     """Return the metric by which a model's task is judged."""
+    if recipe.output_scaling:
+        return Metric.RMSE
     if isinstance(recipe, NetworkRecipe):
-        return Metric.RMSE if recipe.output_scaling else Metric.ACCURACY
+        return Metric.ACCURACY
     if recipe.task is Task.TRANSCRIPTION:
         return Metric.CHARACTER_ERROR
     return Metric.BITS_PER_BYTE if recipe.task.generates else Metric.ACCURACY
@@ -92,8 +94,8 @@ def predict_samples(
             stored = ([*map(runner.batch_of, samples)] for samples in _in_order(rows))
             if recipe.task.generates:
                 return runner.score_texts(stored, generations)
-            names = runner.preprocessor.model.config.id2label
-            return runner.classify(((names[int(batch["label"])], batch) for batch, *_ in stored), None)
+            name_label = runner.preprocessor.name_label
+            return runner.classify(((name_label(batch["label"]), batch) for batch, *_ in stored), None)
 
 
 def _in_order(rows: Iterable[Sequence[Row]]) -> Iterator[list[Row]]:
@@ -224,9 +226,9 @@ class _Runner:
     def classify(
         self, rows: Iterable[tuple[str | float, _Batch | None]], baseline_model: BaselineModel | None
     ) -> list[Prediction]:
-        """Predict each row's class with the model's own output layer, or with a `baseline_model` on its embedding.
+        """Predict each row's label with the model's own output layer, or with a `baseline_model` on its embedding.
 
-        A row is given as its true class and its sample, which is None if the model cannot read the row.
+        A row is given as its true label and its sample, which is None if the model cannot read the row.
         Samples of equal length run together, since a single short text takes mostly the time to read the weights.
         """
         truths = []
@@ -244,7 +246,7 @@ class _Runner:
         return [predict_label(answers[row], truth) if row in answers else UNSCORED for row, truth in enumerate(truths)]
 
     def _answer(self, samples: dict[int, _Batch], baseline_model: BaselineModel | None) -> dict[int, str | float]:
-        """Return the predicted class for each of some samples of equal shape, under the same keys."""
+        """Return the predicted label for each of some samples of equal shape, under the same keys."""
         from hydra_node.models.huggingface.base_model import backbone_of
         from hydra_node.models.huggingface.warm_start import average_positions
 
@@ -253,7 +255,7 @@ class _Runner:
         hidden: list[Tensor] = []
         with backbone_of(model).register_forward_hook(lambda _, inputs, output: hidden.append(output[0])):
             logits = self.preprocessor.logits(model, batch)
-        answers: Sequence[str | float] = [model.config.id2label[each] for each in logits.argmax(dim=1).tolist()]
+        answers: Sequence[str | float] = self.preprocessor.answers(logits)
         if baseline_model:
             answers = baseline_model.predict(average_positions(hidden[0], None).float().numpy())
         return dict(zip(samples, answers, strict=True))

@@ -112,7 +112,7 @@ def label_column(columns: Sequence[Column], kind: LabelKind) -> Column:
         raise InvalidRequestError(
             f"the label {labels[0].name!r} is of the kind {labels[0].kind}, but this model and task need {kind}",
             expected=SUPPORTED_TASKS,
-            remedy="label the rows with a few classes; to predict a number from a table, pass --model mlp",
+            remedy=f"read the data with --label-kind {kind}; a number can be predicted from texts, or from a table",
         )
     return labels[0]
 

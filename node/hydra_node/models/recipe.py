@@ -73,6 +73,7 @@ class Task(StrEnum):
         "text-classification",
         TaskTraits("text_classification:TextClassification", "category", problem_type=_ONE_CLASS),
     )
+    REGRESSION = "regression", TaskTraits("text_regression:TextRegression", "number", problem_type="regression")
     IMAGE_CLASSIFICATION = (
         "image-classification",
         TaskTraits(
@@ -98,7 +99,7 @@ class Task(StrEnum):
 
     @property
     def generates(self) -> bool:
-        """Whether the task's output is text, as in language modeling and transcription, instead of a class."""
+        """Whether the task's output is text, as in language modeling and transcription, instead of a label."""
         return self.traits.label_kind is None
 
 
@@ -201,6 +202,7 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
         columns: The columns of the source data.
         prompt_format: How a language model's prompts were joined with their responses.
         ctc: For a speech model with a CTC output, its letters and sizes. Such a job has no config or tokenizer.
+        output_scaling: For regression, the factor and the offset that give the trained output the unit of the label.
     """
 
     task: Task
@@ -210,6 +212,7 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     columns: tuple[Column, ...] = ()
     prompt_format: PromptFormat = PromptFormat.PLAIN
     ctc: CtcLayout | None = None
+    output_scaling: tuple[float, float] | None = None
 
     @property
     def has_adapter(self) -> bool:

@@ -99,9 +99,9 @@ def test_unclear_and_unsupported_data_is_refused(read, rows, reason):
         (labeled(1, 5), {"label_kind": "number"}),
     ],
 )
-def test_a_number_is_not_predicted_from_texts(read, rows, options):
-    with pytest.raises(InvalidDataError, match=r"texts with a number.*not support.*on tables.*a few whole numbers"):
-        read(rows, **options)
+def test_a_number_is_predicted_from_texts(read, rows, options):
+    label = read(rows, **options).columns[-1]
+    assert (label.role, label.kind) == ("label", "number")
 
 
 @pytest.mark.parametrize("options", [{}, {"label_kind": "category"}])

@@ -152,13 +152,6 @@ def _without_audio(
     if not label:
         return roles
     kind = options.label_kind or _label_kind(profiles, label, roles, label in declared)
-    texts = [name for name, (input_kind, _) in roles.items() if input_kind == "text"]
-    if kind == "number" and texts:
-        raise unsupported_task_error(
-            f"texts with a number to predict ({label!r})",
-            "round the labels to a few whole numbers, such as 1 to 5, or pass --label-kind category if they stand for "
-            f"classes; to learn from a table's other columns, pass {spell_option('--drop', *texts)}",
-        )
     return roles | {label: (kind, "label")}
 
 

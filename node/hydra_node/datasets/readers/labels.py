@@ -18,7 +18,7 @@ _FEW_CLASSES = 20
 _ENTITY_TAGS = re.compile(r"((O|[BIES]-\S+) ){2}")
 _AMOUNT = re.compile(r"-?[$€£¥₹]\s?[\d,.]+|[-+]?[\d,.]+\s?[$€£¥₹%]")
 _STRUCTURE = re.compile(r"""\[?\s*\{\s*["']|\[\s*\[""")
-_AS_NUMBER = "--label-kind number for regression on a table"
+_AS_NUMBER = "--label-kind number for regression"
 _AS_TEXT = "write each row's input and answer as plain texts, and name them with --prompt and --completion"
 _SEVERAL = "several labels for each row"
 
@@ -59,9 +59,7 @@ def infer_kind(name: str, profile: ColumnProfile, *, has_texts: bool) -> LabelKi
         return _kind_of_numbers(name, profile, has_texts=has_texts)
     amounts = [each for each in profile.names if _AMOUNT.fullmatch(each)]
     if len(amounts) > max(_FEW_CLASSES, len(profile.names) / 2):
-        raise _ambiguous(
-            name, f"{min(amounts)!r} may be a number with a unit", "plain numbers for regression on a table"
-        )
+        raise _ambiguous(name, f"{min(amounts)!r} may be a number with a unit", "plain numbers for regression")
     _refuse_joined_classes(name, profile.names)
     if len(profile.names) > max(_FEW_CLASSES, 0.9 * profile.scalars):
         raise _ambiguous(name, "almost every row has its own label", "--prompt and --completion to generate texts")

@@ -632,9 +632,7 @@ class Table:
             return distinct_names(map(values.to_name, declared))
         if profile.kind == "number" and "point" in profile.first and "fraction" in profile.first:
             reason = "classes must be names or whole numbers"
-            raise _invalid(
-                profile.first["fraction"], name, reason, "pass --label-kind number for regression on a table"
-            )
+            raise _invalid(profile.first["fraction"], name, reason, "pass --label-kind number for regression")
         if len(profile.names) > profile.max_names or profile.most_characters > values.MAX_NAME:
             raise _invalid(self.name, name, "the values are too many or too long to be classes; see --label")
         # "NA" or "None" is a real category unless the source also uses it for missing numbers.

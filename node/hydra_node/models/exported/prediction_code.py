@@ -124,6 +124,7 @@ def predict(path):
     inputs = processor(image.convert("RGB"), return_tensors="pt")
 """
 _BEST_CLASS = "    return model.config.id2label[model(**inputs).logits.argmax().item()]\n"
+_NUMBER = "    return model(**inputs).logits.item()\n"
 _ENCODE_CHAT = """
 def encode(prompt):  # a text, or a list of messages
     messages = [{"role": "user", "content": prompt}] if isinstance(prompt, str) else prompt
@@ -162,17 +163,19 @@ file = safe_open("{BASELINE_FILE}", framework="numpy")
 weight, bias = file.get_tensor("weight"), file.get_tensor("bias")
 CLASSES = json.loads(file.metadata()["classes"])
 """
-_CLASSIFY_NGRAMS = """\
+_NGRAM_SCORES = """\
 NGRAMS = int(file.metadata()["buckets"]), file.get_tensor("bucket"), file.get_tensor("idf")
 
 def predict(*texts):  # one text for each input column
     features, values = weigh_ngrams(" ".join(texts), *NGRAMS)
-    return CLASSES[(weight[:, features] @ values + bias).argmax()]
+    scores = weight[:, features] @ values + bias
 """
-_CLASSIFY_EMBEDDING = """\
+_EMBEDDING_SCORES = """\
     embedding = model.base_model(**inputs)[0][0].mean(dim=0).detach().numpy()
-    return CLASSES[(weight @ embedding + bias).argmax()]
+    scores = weight @ embedding + bias
 """
+_BASELINE_CLASS = "    return CLASSES[scores.argmax()]\n"
+_BASELINE_NUMBER = "    return scores.item()\n"
 
 
 def prediction_code(recipe: NetworkRecipe | TransformersRecipe, baseline_method: BaselineMethod | None = None) -> str:
@@ -185,8 +188,9 @@ def prediction_code(recipe: NetworkRecipe | TransformersRecipe, baseline_method:
     if isinstance(recipe, NetworkRecipe):  # this code runs a baseline too
         code = _copy_of("small_model")
         return f'# pip install pandas pillow safetensors{code}\n\npredict = Predictor.load(".").predict\n'
+    answer = _BASELINE_NUMBER if recipe.output_scaling else _BASELINE_CLASS
     if baseline_method is BaselineMethod.NGRAMS:
-        return f"# pip install numpy safetensors{_copy_of('ngrams')}\n\n{_LOAD_ARRAYS}{_CLASSIFY_NGRAMS}"
+        return f"# pip install numpy safetensors{_copy_of('ngrams')}\n\n{_LOAD_ARRAYS}{_NGRAM_SCORES}{answer}"
     if recipe.ctc:
         return f"# pip install av torch transformers{_copy_of('ctc_decoding')}{_RUN_CTC}"
     templates = {Task.IMAGE_CLASSIFICATION: _LOAD_IMAGE_MODEL, Task.TRANSCRIPTION: _LOAD_SPEECH_MODEL}
@@ -195,8 +199,8 @@ def prediction_code(recipe: NetworkRecipe | TransformersRecipe, baseline_method:
         return loading + _generating_code(recipe)
     reading = _READ_IMAGE if recipe.task is Task.IMAGE_CLASSIFICATION else _READ_TEXT
     if baseline_method:
-        return f"{loading}\n{_LOAD_ARRAYS}{reading}{_CLASSIFY_EMBEDDING}"
-    return loading + reading + _BEST_CLASS
+        return f"{loading}\n{_LOAD_ARRAYS}{reading}{_EMBEDDING_SCORES}{answer}"
+    return loading + reading + (_NUMBER if recipe.output_scaling else _BEST_CLASS)
 
 
 def describe_usage(recipe: TransformersRecipe) -> str:

@@ -320,6 +320,14 @@ def output_layer(model: Any) -> Any:
     return [layer for layer in model.modules() if isinstance(layer, nn.Linear)][-1]
 
 
+def scale_output(model: Any, factor: float, offset: float) -> None:
+    """Change a model's output layer so that each output y becomes `factor * y + offset`. An offset needs a bias."""
+    layer = output_layer(model)
+    layer.weight.data = layer.weight.data.float() * factor
+    if layer.bias is not None:
+        layer.bias.data = layer.bias.data.float() * factor + offset
+
+
 def choose_lora_rank(model: Any) -> int:
     """Return the default LoRA rank for a pretrained model, or 0 (no LoRA) if it is small or mostly convolutional."""
 

@@ -50,4 +50,6 @@ def _saved_outputs(config: Any, task: Task) -> tuple[str, ...]:
     has_such_head = all(kind in name for name in config.architectures or ())
     if not has_such_head or config.problem_type not in (None, task.traits.problem_type):
         return ()
+    if task is Task.REGRESSION and config.num_labels != 1:
+        return ()
     return tuple(name for _, name in sorted(config.id2label.items()))

@@ -35,7 +35,14 @@ from hydra_node.models.hyperparameters import (
     finetuning_defaults,
     pretraining_defaults,
 )
-from hydra_node.models.options import ANOTHER_MODEL, InvalidRequestError, Note, TrainingOptions, class_names
+from hydra_node.models.options import (
+    ANOTHER_MODEL,
+    InvalidRequestError,
+    Note,
+    TrainingOptions,
+    class_names,
+    label_column,
+)
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.system import filesystem
 
@@ -80,7 +87,7 @@ def draft(
         options = replace(options, browsers=False)
 
     # Load the model for the task, and decide which weights to train.
-    names = () if task.generates else class_names(data.columns)
+    names = _output_names(task, data.columns)
     model = base_model.load(folder, task, names, options.seed, note)
     options = options if from_scratch else _with_default_adapters(options, model, note)
     width = getattr(model.config.get_text_config(), "hidden_size", 768)
@@ -88,7 +95,7 @@ def draft(
 
     # Turn as many rows as the job will read into samples.
     preprocessor = preprocessor_of(task)(model, folder, data.columns, options, note)
-    has_fallback = is_default and task is Task.TEXT_CLASSIFICATION
+    has_fallback = is_default and task in (Task.TEXT_CLASSIFICATION, Task.REGRESSION)
     samples = store_rows(
         ipfs, data, preprocessor, task, defaults, pseudonyms=pseudonyms, may_be_unreadable=has_fallback
     )
@@ -100,7 +107,13 @@ def draft(
         note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
     check_export(files, preprocessor, data, np.unique(samples.rows))
     recipe = TransformersRecipe(
-        task, options.lora or 0, options.head_only, tokens, data.used_columns(), preprocessor.prompt_format
+        task,
+        options.lora or 0,
+        options.head_only,
+        tokens,
+        data.used_columns(),
+        preprocessor.prompt_format,
+        output_scaling=preprocessor.output_scaling,
     )
     with seeded(options.seed):
         module = base_model.select_trainable(model, recipe).eval()
@@ -111,10 +124,16 @@ def draft(
         files=files,
         variants=compare_sizes(model.config) if task is Task.TRANSCRIPTION else (),
     )
-    if from_scratch or task.traits.label_kind != "category":
+    if from_scratch or task.generates:
         return drafted
     keeps_head = classification_head.plan_outputs(base_model.read_config(folder), task, names).is_unchanged
     return _fit_output_layer(model, drafted, samples.stored, samples.rows, note, keeps_head=keeps_head)
+
+
+def _output_names(task: Task, columns: Sequence[Column]) -> tuple[str, ...]:
+    if task is Task.REGRESSION:
+        return (label_column(columns, "number").name,)
+    return () if task.generates else class_names(columns)
 
 
 def _with_default_adapters(options: TrainingOptions, model: Any, note: Note) -> TrainingOptions:
@@ -154,6 +173,8 @@ def infer_task(columns: Sequence[Column]) -> Task:
         return Task.IMAGE_CLASSIFICATION
     if any(column.kind == "audio" for column in with_role(columns, "input")):
         return Task.TRANSCRIPTION
+    if any(column.kind == "number" for column in with_role(columns, "label")):
+        return Task.REGRESSION
     return Task.TEXT_CLASSIFICATION if with_role(columns, "label") else Task.CAUSAL_LM
 
 

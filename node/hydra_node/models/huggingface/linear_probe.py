@@ -1,20 +1,21 @@
-"""Fit linear classifiers on the features of a frozen model with scikit-learn, which is known as linear probing."""
+"""Fit linear layers on the features of a frozen model with scikit-learn, which is known as linear probing."""
 
 import warnings
 from concurrent.futures import ThreadPoolExecutor
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 from scipy.special import log_softmax
 from sklearn.exceptions import ConvergenceWarning
-from sklearn.linear_model import LogisticRegression, RidgeCV
+from sklearn.linear_model import LogisticRegression, Ridge, RidgeCV
 
 from hydra_node.compute.data.sampler import Indices
 
 Floats = NDArray[np.floating]
 
 INVERSE_PENALTIES = (1, 10, 100, 1000)  # scikit-learn's C, for features whose variances add up to 1
+_RIDGE_PENALTY = 10.0  # scikit-learn's alpha where C is 1
 FOLDS = 5
 ENOUGH_TUNING_SAMPLES = 400  # after which the remaining folds are skipped
 TEMPERATURE = 3.0
@@ -42,11 +43,11 @@ class LinearLayer(NamedTuple):
 
 
 class LinearProbe(NamedTuple):
-    """A logistic regression that was fitted on a frozen model's features.
+    """A logistic or ridge regression that was fitted on a frozen model's features.
 
     Attributes:
         layer: The fitted weights.
-        loss: The cross-validated cross-entropy, in nats.
+        loss: The cross-validated cross-entropy in nats, or for numbers the mean squared error.
         inverse_penalty: The regularization, as scikit-learn's `C`, that gave the lowest such loss.
     """
 
@@ -55,13 +56,13 @@ class LinearProbe(NamedTuple):
     inverse_penalty: float
 
 
-def fit_probe(features: Floats, labels: Indices, classes: int) -> LinearProbe:
-    """Fit a logistic regression on a frozen model's features, and choose its L2 penalty by cross-validation.
+def fit_probe(features: Floats, labels: NDArray[Any], classes: int) -> LinearProbe:
+    """Fit a linear layer on a frozen model's features, and choose its L2 penalty by cross-validation.
 
     Args:
         features: Shape (N, features), where N is at least FOLDS.
         labels: The class of each sample, of shape (N,). Not every class needs to occur.
-        classes: The number of classes.
+        classes: The number of classes, or 1 if the labels are numbers to predict.
     """
     shuffled = np.random.default_rng(0).permutation(len(labels))
     folds = np.array_split(shuffled, FOLDS)
@@ -69,7 +70,9 @@ def fit_probe(features: Floats, labels: Indices, classes: int) -> LinearProbe:
 
     def held_out_loss(fold: Indices, inverse_penalty: float) -> float:
         rest = np.setdiff1d(shuffled, fold)
-        layer = fit_logistic(features[rest], labels[rest], classes, inverse_penalty)
+        layer = fit_layer(features[rest], labels[rest], classes, inverse_penalty)
+        if classes == 1:
+            return float(np.square(layer.logits(features[fold])[:, 0] - labels[fold]).mean())
         losses = -log_softmax(layer.logits(features[fold]), axis=1)[np.arange(len(fold)), labels[fold]]
         return float(losses.mean())
 
@@ -80,7 +83,7 @@ def fit_probe(features: Floats, labels: Indices, classes: int) -> LinearProbe:
     with warnings.catch_warnings(action="ignore", category=ConvergenceWarning), ThreadPoolExecutor() as threads:
         losses = dict(zip(INVERSE_PENALTIES, threads.map(mean_loss, INVERSE_PENALTIES), strict=True))
     best = min(losses, key=losses.__getitem__)
-    return LinearProbe(fit_logistic(features, labels, classes, best), losses[best], best)
+    return LinearProbe(fit_layer(features, labels, classes, best), losses[best], best)
 
 
 def distill(features: Floats, logits: Floats, *, has_bias: bool) -> LinearLayer:
@@ -94,7 +97,16 @@ def distill(features: Floats, logits: Floats, *, has_bias: bool) -> LinearLayer:
     # without this minimum the layer would amplify their tiny differences.
     least_penalty = len(features) * FEATURE_NOISE**2 * np.square(features).mean()
     ridge = RidgeCV(least_penalty * np.logspace(0, 3, 7), fit_intercept=has_bias).fit(features, logits)
-    return LinearLayer(ridge.coef_, np.zeros(logits.shape[1]) + ridge.intercept_)
+    return LinearLayer(np.atleast_2d(ridge.coef_), np.zeros(logits.shape[1]) + ridge.intercept_)
+
+
+def fit_layer(features: Floats, labels: NDArray[Any], classes: int, inverse_penalty: float) -> LinearLayer:
+    """Fit a layer like `fit_logistic`. With `classes` 1, the labels are numbers, and the fit is a ridge regression."""
+    if classes > 1:
+        return fit_logistic(features, labels, classes, inverse_penalty)
+    variance = float(features.var(axis=0).sum()) or 1.0
+    ridge = Ridge(_RIDGE_PENALTY * variance / inverse_penalty).fit(features.astype(np.float64), labels)
+    return LinearLayer(ridge.coef_[np.newaxis], np.array([ridge.intercept_]))
 
 
 def fit_logistic(features: Floats, labels: Indices, classes: int, inverse_penalty: float) -> LinearLayer:

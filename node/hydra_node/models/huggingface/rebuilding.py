@@ -148,7 +148,7 @@ class _Model:
         _write_tensors(folder / ADAPTER_FILE, prefixed, prefixed.__getitem__)
 
     def _merged(self, name: str) -> Tensor:
-        """Return a tensor with what its adapter learned."""
+        """Return a tensor with what its adapter learned. A regression's output layer gets the unit of the label."""
         tensor = self._read(self.stored_names[name])
         if self._has_trained_rows(self.placeholders[name]):
             tokens = torch.tensor(self.recipe.trained_tokens)
@@ -156,6 +156,9 @@ class _Model:
         layer = self.skeleton.get_submodule(name.rpartition(".")[0])
         if name.endswith(".weight") and hasattr(layer, "get_delta_weight"):
             return tensor.float().add_(layer.get_delta_weight(_ADAPTER_NAME))
+        if self.recipe.output_scaling and layer is base_model.output_layer(self.skeleton):
+            factor, offset = self.recipe.output_scaling
+            return tensor.float() * factor + (offset if name.endswith(".bias") else 0)
         return tensor
 
     def _has_trained_rows(self, placeholder: Tensor) -> bool:

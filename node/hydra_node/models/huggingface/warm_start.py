@@ -73,7 +73,7 @@ def warm_start(
 
     Args:
         model: The transformers model inside `drafted.module`.
-        drafted: A job that predicts one class for each sample.
+        drafted: A job that predicts one class or one number for each sample.
         data: The draft's stored samples.
         note: Receives progress, and the reason if nothing is fitted.
         keeps_head: Whether an earlier training has fitted the layer. It then stays, and only the baseline is fitted.
@@ -105,15 +105,15 @@ def _fit(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *,
         baseline = fit_probe(train.embeddings, train.labels, classes)
         if not keeps_head:
             scores = _best_scores(train, baseline)
-            if any(each.requires_grad for each in base_model.backbone_parameters(model)):
+            if classes > 1 and any(each.requires_grad for each in base_model.backbone_parameters(model)):
                 scores /= TEMPERATURE
             _assign(layer, distill(train.features, scores, has_bias=layer.bias is not None))
     embeddings = [train.embeddings]
     if len(validation_rows):
         embeddings.append(_run_frozen(model, drafted, samples, validation_rows).embeddings)
     rows = np.concatenate([training_rows, validation_rows])
-    # An inherited output layer may number the classes differently.
-    probe = None if keeps_head else baseline.layer
+    # An inherited output layer may number the classes differently, and a regression has seen standardized labels.
+    probe = None if keeps_head or classes == 1 else baseline.layer
     return FrozenEmbeddings(rows, np.concatenate(embeddings), baseline.inverse_penalty, probe)
 
 

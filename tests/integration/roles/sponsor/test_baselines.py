@@ -10,6 +10,7 @@ import pandas as pd
 import pytest
 
 from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions, events
+from hydra_node.evaluation.baseline import _find_candidates
 from hydra_node.evaluation.metrics import Metric, Verdict
 from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel
 from tests.support.data import save_table
@@ -143,3 +144,36 @@ def test_a_classifier_that_knows_only_the_common_class_has_failed(client, tmp_pa
     )
     assert "FAILED: the trained model gives the same answer for every row" in exported.message
     assert "FAILED" in (tmp_path / "out" / "README.md").read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("method", [BaselineMethod.NGRAMS, BaselineMethod.EMBEDDINGS, None])
+def test_a_number_is_predicted_from_a_text_as_reported(client, seen, tmp_path, monkeypatch, method) -> None:
+    def prices(rows: int, seed: int) -> pd.DataFrame:
+        words = ("good", "film", "very") if method is not BaselineMethod.NGRAMS else ("ጥሩ", "መጥፎ", "መካከለኛ")
+        counts = np.random.default_rng(seed).multinomial(24, [1 / 3] * 3, rows)
+        if method is not BaselineMethod.EMBEDDINGS:  # only a mean over the tokens counts them
+            counts = counts == counts.max(axis=1, keepdims=True)
+        texts = [f"{' '.join(np.repeat(words, each))} {seed}{row}" for row, each in enumerate(counts)]
+        return pd.DataFrame({"text": texts, "score": 5000.5 + 300 * (counts[:, 0] - 1.0 * counts[:, 1])})
+
+    model = save_model("bert", tmp_path / "bert")
+    use_as_default(monkeypatch, model)
+    if method:
+        monkeypatch.setattr(
+            "hydra_node.evaluation.baseline._find_candidates",
+            lambda *given: [each for each in _find_candidates(*given) if each.method is method],
+        )
+        monkeypatch.setattr("hydra_node.models.huggingface.warm_start._assign", lambda *_: None)
+    training = BARELY if method else TrainingOptions(steps=60, batch=16, lr=2e-3)
+    test, out = prices(60, 2), tmp_path / "out"
+    client.train_locally(JobRequest(model="auto" if method else model, data=prices(200, 1), training=training), out)
+    baseline = BaselineModel.read(out)
+    assert (baseline and baseline.method) is method
+
+    [outcome] = client.evaluate(out, test=test)
+    answers = np.array(run_card_code(out, "result = [predict(each) for each in inputs]", test.text.tolist()))
+    assert outcome.metric is Metric.RMSE
+    assert outcome.overall.score.value == pytest.approx(np.mean((answers - test.score) ** 2) ** 0.5, rel=1e-3)
+    assert outcome.overall.score.value < test.score.std() / 2
+    on_held_out = json.loads((out / "metrics.json").read_text())["after"]["rmse"]
+    assert on_held_out == pytest.approx(outcome.overall.score.value, rel=0.7)

@@ -33,6 +33,7 @@ from tests.support.training.validation import measured
 # The task that each kind of data gets by default. A task that only `--task` selects needs no entry.
 ROWS: dict[Task, list[dict]] = {
     Task.TEXT_CLASSIFICATION: [{"text": "good film", "rating": 5}, {"text": "bad", "rating": 1}],
+    Task.REGRESSION: [{"text": "good film", "score": 900.5}, {"text": "bad", "score": 700}],
     Task.CAUSAL_LM: [{"prompt": "good film", "completion": "yes no"}, {"prompt": "very very bad", "completion": "bad"}],
 }
 
@@ -59,13 +60,15 @@ def test_the_task_is_inferred_and_even_two_rows_get_a_validation_split(draft, ta
 
 @pytest.mark.slow
 @pytest.mark.parametrize("task", Task)
-def test_every_task_learns(ipfs, draft, tmp_path, task):
+def test_every_task_learns(ipfs, draft, tmp_path, monkeypatch, task):
     """A new task gets a model for its head, and rows for its kind of label."""
     model = {"CAUSAL_LM": "gpt2", "IMAGE_CLASSIFICATION": "vit"}.get(task.traits.model_kind, "bert")
     rows = {each.traits.label_kind: ROWS[each] for each in ROWS}
     if model == "vit":
         write_files(tmp_path, {"red.png": picture("red"), "blue.png": picture("blue")})
         rows["category"] = [{"image": f"{color}.png", "label": color} for color in ("red", "blue")]
+    if task is Task.REGRESSION:  # a fitted output layer would leave nothing to learn from two rows
+        monkeypatch.setattr("hydra_node.models.huggingface.warm_start._assign", lambda *_: None)
     if task is Task.TRANSCRIPTION:
         model = "whisper"
         write_files(tmp_path, {"low.wav": recording(tone(200)), "high.wav": recording(tone(900))})

@@ -38,6 +38,7 @@ class Preprocessor(ABC):
         note: Receives decisions that the sponsor should know of.
         processor: The tokenizer, or the processor of images or speech, to be saved with the model.
         prompt_format: How a language model's prompts are joined with their responses.
+        output_scaling: For regression, the factor and the offset that give the output the unit of the label.
         slot_cost: For a task that writes text, the work of predicting one token, relative to that of reading one.
         slots: For such a task, how many predictions `loss` computes for each length. `fit_slots` sets it.
         targets: The number of predicted tokens in the samples so far, if a sample's loss is a sum over them.
@@ -55,6 +56,7 @@ class Preprocessor(ABC):
     note: Note
     processor: Any = None
     prompt_format: PromptFormat = PromptFormat.PLAIN
+    output_scaling: tuple[float, float] | None = None
     slot_cost: float = 0.0
     slots: TargetSlots | None = None
     targets: int = 0
@@ -117,11 +119,19 @@ class Preprocessor(ABC):
         """Return the type and the range of a sample's field "label". By default, it is one class index."""
         return Feed(name="label", dtype="int32", minimum=0, maximum=self.model.config.num_labels - 1)
 
-    def label(self, row: Row) -> int:
+    def label(self, row: Row) -> float:
         """Return the index of a row's class among the model's outputs, which may differ from that in the dataset."""
         [column] = with_role(self.columns, "label")
         name = column.names[required(row, column.name)]
         return int(self.model.config.label2id[name])
+
+    def name_label(self, label: Tensor) -> str | float:
+        """Return the class name or the number for which a sample's field "label" stands."""
+        return str(self.model.config.id2label[int(label)])
+
+    def answers(self, logits: Tensor) -> list[str | float]:
+        """Return the class name or the number that a model predicts with each row of its `logits` (B, outputs)."""
+        return [self.name_label(each) for each in logits.argmax(dim=1)]
 
 
 def required(row: Row, column: str) -> Any:

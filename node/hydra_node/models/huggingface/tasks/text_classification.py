@@ -61,11 +61,11 @@ class TextClassification(TextPreprocessor):
 
     @staticmethod
     def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
-        with _first_token_only(model):
+        with first_token_only(model):
             return classification_loss(TextClassification.logits(model, batch), batch["label"])
 
 
-def _first_token_only(model: Any) -> AbstractContextManager[object]:
+def first_token_only(model: Any) -> AbstractContextManager[object]:
     """Return a context in which an encoder's last layer, after its attention, computes only the first token.
 
     The classification head reads no other token, so this saves three quarters of the layer. Without gradients nothing

@@ -26,6 +26,7 @@ def rows_of(task, classes):
         text = " ".join(words)
         return {
             Task.TEXT_CLASSIFICATION: {"text": text, "label": name},
+            Task.REGRESSION: {"text": text, "score": 100.5 * text.count("good")},
             Task.IMAGE_CLASSIFICATION: {"image": f"{name}.png", "label": name},
             Task.TRANSCRIPTION: {"audio": f"{text}.wav", "text": text},
         }.get(task, {"prompt": text, "completion": name})
@@ -58,7 +59,7 @@ def test_a_second_job_starts_at_the_loss_and_the_scores_of_the_first(workshop, t
     ended = evaluate(first, trained, open_samples(workshop.ipfs, first)).loss
     started = evaluate(second, second.read_parameters(), open_samples(workshop.ipfs, second)).loss
     assert started == pytest.approx(ended, rel=3e-3)
-    if task.generates:
+    if task.traits.label_kind != "category":
         return
 
     expected = scores_by_name(getattr(transformers, task.traits.auto_class).from_pretrained(out), task)

@@ -28,6 +28,10 @@ CLASSES = (
     [TEXT, Column("label", "category", "label", names=("a", "b", "c"))],
     [{"text": "very " * n + "good", "label": n % 3} for n in range(8)],
 )
+PRICES = (
+    [TEXT, Column("price", "number", "label", mean=300_000.0, scale=1000.0)],
+    [{"text": "very " * n + "good", "price": 300_000.0 + 500 * n} for n in range(8)],
+)
 ANSWERS = (
     [Column("question", "text", "prompt"), Column("answer", "text", "completion")],
     [{"question": "very " * n + "good", "answer": "yes"} for n in range(8)],
@@ -60,13 +64,15 @@ def create_job(ipfs, base, data, lora=2):
         ("gpt2", {}, ANSWERS, torch.float32),
         ("bert", {}, CLASSES, torch.float32),
         ("bert", {}, CLASSES, torch.float16),
+        ("bert", {}, PRICES, torch.float16),
+        ("llama", {}, PRICES, torch.bfloat16),
     ],
 )
 def test_the_merged_model_and_the_adapter_equal_the_trained_one(ipfs, tmp_path, monkeypatch, kind, config, data, dtype):
     base = save_base(kind, tmp_path / "base", dtype, **config)
     module, program, parameters = create_job(ipfs, base, data)
     recipe = saving.read_recipe(program)
-    assert recipe.trained_tokens or kind != "llama"
+    assert recipe.trained_tokens or kind != "llama" or data is PRICES
     saving.save_model(program, parameters, tmp_path, is_own=True)
 
     with torch.no_grad():
@@ -75,7 +81,8 @@ def test_the_merged_model_and_the_adapter_equal_the_trained_one(ipfs, tmp_path, 
     merged = getattr(transformers, recipe.task.traits.auto_class).from_pretrained(tmp_path)
     assert merged.dtype is torch.float32
     inputs = {"input_ids": torch.tensor([[2, 7, 5, 256, 3]])}
-    expected = module(**inputs).logits
+    scale, offset = recipe.output_scaling or (1, 0)
+    expected = module(**inputs).logits * scale + offset
     assert (merged(**inputs).logits - expected).abs().max() <= 1e-5 * expected.abs().max()
 
     monkeypatch.chdir(tmp_path)
