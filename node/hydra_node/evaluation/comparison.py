@@ -1,8 +1,12 @@
 """Score exported models on the same rows of a test set, by class and by group. All functions block."""
 
+from collections import Counter
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import NamedTuple
+
+import numpy as np
+from sklearn.metrics import confusion_matrix
 
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import with_role
@@ -13,12 +17,15 @@ from hydra_node.evaluation.groups import SliceRows
 from hydra_node.evaluation.holdout import Holdout, HoldoutRows, open_holdout
 from hydra_node.evaluation.metrics import Metric, Prediction, gives_one_answer
 from hydra_node.evaluation.predictions import KnownRecipe, metric_of, predict
-from hydra_node.evaluation.results import MIN_ROWS, Outcome
+from hydra_node.evaluation.results import MIN_ROWS, Confusion, Outcome
 from hydra_node.events import with_progress
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported.inferred_recipe import infer_recipe
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, decode_recipe
+
+MAX_CONFUSED_CLASSES = 20
+OTHER_CLASSES = "(others)"
 
 
 class Contender(NamedTuple):
@@ -138,6 +145,9 @@ def _outcome(test: str, parts: Sequence[SliceRows], run: _Run, reference: _Run |
     slices.sort(key=lambda each: (run.metric.sign * each.score.value, -each.rows, each.name))
     large = [each for each in slices if each.rows >= MIN_ROWS]
     scored = [run.predictions[row] for row in parts[0].rows]
+    confusion = None
+    if run.metric is Metric.ACCURACY:
+        confusion = count_confusions([each.truth for each in scored], [each.answer for each in scored])
     return Outcome(
         job=contender.job,
         model=contender.name,
@@ -149,5 +159,20 @@ def _outcome(test: str, parts: Sequence[SliceRows], run: _Run, reference: _Run |
         slices=slices,
         has_failed=gives_one_answer(scored),
         worst=large[0] if large else None,
+        confusion=confusion,
         warnings=_find_warnings(run, overall.rows),
     )
+
+
+def count_confusions(actual: Sequence[str], predicted: Sequence[str]) -> Confusion:
+    """Count the rows by actual and predicted class. Of too many classes, those with the most mistakes are kept."""
+    mistakes = Counter(name for pair in zip(actual, predicted, strict=True) if pair[0] != pair[1] for name in pair)
+    ranked = sorted({*actual, *predicted}, key=lambda name: (-mistakes[name], name))
+    classes = sorted(ranked[:MAX_CONFUSED_CLASSES])
+    others = len(classes)
+    numbers = {name: number for number, name in enumerate(classes)}
+    numbered = [[numbers.get(name, others) for name in names] for names in (actual, predicted)]
+    counts = confusion_matrix(*numbered, labels=np.arange(others + 1))
+    if len(ranked) > len(classes):
+        return Confusion([*classes, OTHER_CLASSES], counts.tolist())
+    return Confusion(classes, counts[:others, :others].tolist())

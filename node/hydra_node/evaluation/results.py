@@ -187,6 +187,13 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
     free_model: str = ""
 
 
+class Confusion(msgspec.Struct, frozen=True):
+    """A confusion matrix: `counts[i][j]` rows of the class `classes[i]` were predicted as `classes[j]`."""
+
+    classes: list[str]
+    counts: list[list[int]]
+
+
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """How an exported model did on a test set.
 
@@ -202,6 +209,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
             of `rows`, a `score` with `value`, `low` and `high`, and any `change` with `difference` and `verdict`.
         has_failed: Whether the model has given one answer for all rows.
         worst: The weakest slice that has at least 10 rows.
+        confusion: For a classifier, which classes it mistakes for which, as `classes` and `counts`.
         warnings: What limits these results, such as test rows that were also trained on.
     """
 
@@ -215,4 +223,5 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     slices: list[Slice]
     has_failed: bool = False
     worst: Slice | None = None
+    confusion: Confusion | None = None
     warnings: list[str] = []

@@ -8,6 +8,7 @@ import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
 from hydra_node.dashboard.training import describe_outcome
+from hydra_node.evaluation.comparison import count_confusions
 from hydra_node.evaluation.metrics import Metric
 from hydra_node.evaluation.results import Outcome
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, TITLE, Background, accessibility_issues, require_browser
@@ -40,7 +41,7 @@ def outcome_of(metric: Metric) -> Outcome:
     predicted = [names[1]] * 15 + actual[15:]
     scores = np.equal(actual, predicted)
     overall, *slices = summarize(actual, scores.tolist(), np.roll(scores, 40).tolist(), metric)
-    found = {"slices": slices, "worst": slices[0]}
+    found = {"slices": slices, "worst": slices[0], "confusion": count_confusions(actual, predicted)}
     models = {"job": 3, "model": "job 3", "reference": "job 1"}
     return Outcome(test=TITLE, metric=metric, overall=overall, **models, **found)
 
@@ -52,10 +53,11 @@ def outcome_of(metric: Metric) -> Outcome:
         (Metric.RMSE, "dark", ["20", "0.5", "0.205 to 0.677", "1", "better"]),
     ],
 )
-def test_the_worst_class_is_shown(page: Page, metric: Metric, scheme: str, cells: list[str]) -> None:
+def test_the_worst_class_and_its_mistakes_are_shown(page: Page, metric: Metric, scheme: str, cells: list[str]) -> None:
     page.emulate_media(color_scheme=scheme)
     page.evaluate(RENDER, describe_outcome(outcome_of(metric)))
     expect(page.locator(".slices tr", has_text=f"{TITLE} worst").locator("td")).to_contain_text(cells)
+    expect(page.locator(".confusion tr", has_text=TITLE).last.locator(".wrong").first).to_have_text("15")
     expect(page.locator("#job-outcome img")).to_have_count(0)
     for width in (360, 820, 1200):
         page.set_viewport_size({"width": width, "height": 800})

@@ -1,11 +1,13 @@
 """Groups, intervals and verdicts are right."""
 
+import numpy as np
 import pytest
 
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.evaluation import groups, outcome_text
+from hydra_node.evaluation.comparison import count_confusions
 from hydra_node.evaluation.holdout import HoldoutRows
 from hydra_node.evaluation.metrics import Metric, Prediction, Verdict
 from hydra_node.evaluation.results import Outcome
@@ -82,3 +84,10 @@ def test_a_few_flawless_clips_give_no_interval():
     parts = groups.split_into_slices(range(4), [], [])
     [overall] = score_slices(Metric.WORD_ERROR, parts, [Prediction(0, 1)] * 4)
     assert (overall.score.value, overall.score.high) == (0, None)
+
+
+def test_a_large_confusion_matrix_keeps_the_mistakes_and_every_row():
+    names = [f"class {number}" for number in range(40)]
+    found = count_confusions([*names, "wolf"], [*names, "zebra"])
+    assert np.shape(found.counts) == (21, 21) and np.sum(found.counts) == 41
+    assert found.counts[found.classes.index("wolf")][found.classes.index("zebra")] == 1

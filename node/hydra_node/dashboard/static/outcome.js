@@ -1,4 +1,4 @@
-// Shows a model's scores on test data: overall, by class and group, and in comparison with another model.
+// Shows a model's scores on test data: overall, by class and group, beside another model, and as a confusion matrix.
 
 import { bdi, h, hint, panel, tile, tileList } from "./dom.js";
 import { capitalized, count, short } from "./format.js";
@@ -7,6 +7,8 @@ const HEADINGS = { class: "Class", group: "Group", subgroup: "Subgroup" };
 /** @type {Intl.NumberFormatOptions} Ties are rounded as on the command line. */
 const ONE_DECIMAL = { minimumFractionDigits: 1, maximumFractionDigits: 1, roundingMode: "halfEven" };
 const PERCENTAGES = ["accuracy", "character error"];
+const MAX_LEVEL_HEADINGS = 3; // more classes get upright headings, which keep the columns narrow
+const MAX_SHADE_PERCENT = 45; // a stronger color would make a cell's number hard to read
 
 const points = (share) => (100 * share).toLocaleString(undefined, ONE_DECIMAL);
 /** Format a score in this metric. Accuracy and character error are percentages. */
@@ -25,6 +27,7 @@ export function outcome(results, title, ...summary) {
     results.has_failed && h("p", { class: "bad" }, "Failed: the model gives the same answer for every row."),
     results.warnings.map((text) => h("p", { class: "bad" }, `Warning: ${text}.`)),
     slices(results),
+    results.confusion && confusion(results.confusion),
   );
   section.classList.add("outcome");
   return section;
@@ -113,5 +116,32 @@ function bar({ score, change }, axisEnd) {
     score.low !== null && mark("range", score.low, score.high),
     change && mark("ring", change.reference.value),
     mark("dot", score.value),
+  );
+}
+
+function confusion({ classes, counts }) {
+  const head = (scope, name) => h("th", { scope, title: name }, bdi(name));
+  const rows = counts.map((row, actual) => {
+    const total = row.reduce((sum, each) => sum + each, 0);
+    const cells = row.map((rows, predicted) => {
+      const cell = h("td", { class: actual === predicted ? "right" : "wrong" }, rows ? count(rows) : "·");
+      cell.style.setProperty("--shade", `${MAX_SHADE_PERCENT * Math.sqrt(rows / Math.max(1, total))}%`);
+      return cell;
+    });
+    return h("tr", {}, head("row", classes[actual]), cells);
+  });
+  const heads = h(
+    "tr",
+    {},
+    h("td"),
+    classes.map((name) => head("col", name)),
+  );
+  const matrix = h("table", { "aria-label": "Confusion matrix" }, h("tbody", {}, heads, rows));
+  return h(
+    "div",
+    {},
+    h("h3", {}, "Confusion matrix"),
+    hint("Each row is a true class, and each column a prediction."),
+    h("div", { class: "confusion", "data-upright": classes.length > MAX_LEVEL_HEADINGS, tabindex: 0 }, matrix),
   );
 }

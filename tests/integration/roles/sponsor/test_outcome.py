@@ -123,6 +123,7 @@ def test_a_class_that_the_first_model_lacks_counts_as_wrong(ipfs):
 
     assert scores(before)["label=ant"] == (20, 0) and scores(before)["home=farm, label=dog"] == (10, 1)
     assert before.worst.name == "label=ant"
+    assert before.confusion.counts == [[0, 20, 0], [0, 20, 0], [0, 0, 20]]
     verdicts = {each.name: each.change.verdict for each in after.slices}
     assert (verdicts["label=ant"], verdicts["label=cat"]) == ("better", "within chance")
     assert "better: label=ant;" in outcome_text.format_for_terminal(after)
