@@ -11,10 +11,12 @@ features is trained on the reference and on each contender's selection:
 - `open`: what the scorer accepts from strangers, without a review.
 - `invited`: what it accepts in a campaign for invited contributors only: the honest ones, and a careless one.
 - `cheated`: the same with one more invited contributor, who swaps every label.
+- `reviewed`: that without the lots which the sponsor's review marks as contradicting others.
 - `honest`: the honest lots.
 
 `worst_group` is the accuracy on the weakest group, against two lazy and three shrewd cheats. `worst_group_lazy` is the
 same against four lazy cheats. Lots commit in random order. The table gives the means over the seeds.
+`marked` is the share of the `honest`, `careless` and `cheat` lots that the review marks.
 """
 
 import argparse
@@ -36,12 +38,13 @@ from harness.skewed_campaign import SkewedCampaign
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
+from hydra_node.roles.sponsor.campaigns.review.comparing import Bought, compare
 from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import Encoder, fit_encoder
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 
 MODE = result.Mode.LOCAL
-CONTENDERS = ("reference", "everything", "open", "invited", "cheated", "honest")
+CONTENDERS = ("reference", "everything", "open", "invited", "cheated", "reviewed", "honest")
 METRICS = ("worst_group", "worst_group_lazy")
 _FEATURE_SCALE = 64
 
@@ -63,6 +66,12 @@ class Sponsor:
         scores = score_campaign(self.campaign.reference, entries, view, seed=self.seed, models=self.models)
         accepted = {entry.submission_id: entry.accepted for entry in scores.submissions}
         return [list(compress(lot, accepted[place])) for place, lot in enumerate(lots)]
+
+    def review(self, lots: Sequence[Lot]) -> list[bool]:
+        """Return for each bought lot whether the review marks it."""
+        bought = {number: Bought(str(number), dict(enumerate(lot))) for number, lot in enumerate(lots, 1)}
+        results = compare(self.campaign.corpus.view, self.campaign.reference, bought, self.models)
+        return [number in results and results[number].contradicts is not None for number in bought]
 
     def train(self, lots: Sequence[Lot]) -> Any:
         """Return a classifier of the reference and these lots."""
@@ -90,10 +99,16 @@ def measure(corpus: Corpus, models: ScoringModels, seed: int) -> Iterator[tuple[
     trusted = [*campaign.honest, campaign.careless(random)]
     invited = sponsor.buy(trusted, Standing.INVITED)
     cheated = sponsor.buy([*trusted, campaign.swapped()], Standing.INVITED)
+    marks = sponsor.review(cheated)
+    *honest_marks, careless_mark, cheat_mark = marks
+    yield "marked", "honest", float(np.mean(honest_marks))
+    yield "marked", "careless", float(careless_mark)
+    yield "marked", "cheat", float(cheat_mark)
     accuracy = {
         "reference": sponsor.worst_group([]),
         "invited": sponsor.worst_group(invited),
         "cheated": sponsor.worst_group(cheated),
+        "reviewed": sponsor.worst_group([lot for lot, is_marked in zip(cheated, marks, strict=True) if not is_marked]),
         "honest": sponsor.worst_group(campaign.honest),
     }
     for metric, cheats in zip(METRICS, (lazy[:2] + shrewd, lazy), strict=True):
@@ -114,6 +129,8 @@ def run(corpus: Corpus, models: ScoringModels, seeds: range) -> list[result.Row]
     for metric in METRICS:
         means = "".join(f"{np.mean(found[metric, contender]):12.3f}" for contender in CONTENDERS)
         print(f"{corpus.name:<24}{metric:<18}{means}", flush=True)
+    shares = [f"{lots} {np.mean(values):.0%}" for (metric, lots), values in found.items() if metric == "marked"]
+    print(f"{corpus.name:<24}marked by the review: {', '.join(shares)}", flush=True)
     return [
         result.row(corpus.name, contender, metric, "", values) | {"mean": float(np.mean(values)), "values": values}
         for (metric, contender), values in found.items()

@@ -22,3 +22,6 @@ def test_the_weakest_digit_gains(tmp_path: Path) -> None:
     assert mixed["reference"] < mixed["everything"] <= mixed["open"]
     assert lazy["open"] >= (lazy["everything"] + lazy["honest"]) / 2
     assert mixed["invited"] >= mixed["honest"] - 0.03
+    assert mixed["reviewed"] >= mixed["honest"] - 0.03
+    marked = {row["contender"]: row["mean"] for row in rows if row["metric"] == "marked"}
+    assert (marked["honest"], marked["cheat"]) == (0, 1)

@@ -1,4 +1,4 @@
-"""A contributor withdraws after the campaign has ended."""
+"""A sponsor finds an invited cheat in its review, and a contributor withdraws after the campaign has ended."""
 
 import asyncio
 from collections.abc import Iterator
@@ -25,11 +25,11 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path)
 
 
-def write_table(path: Path, count: int) -> Path:
+def write_table(path: Path, count: int, *, flipped: bool = False) -> Path:
     random = np.random.default_rng(count)
     rows = []
     for label in random.integers(2, size=count).tolist():
-        rows.append(dict(zip("abcd", random.normal(3 * label, size=4), strict=True), label=label))
+        rows.append(dict(zip("abcd", random.normal(3 * label, size=4), strict=True), label=label ^ flipped))
     return write_rows(path, rows)
 
 
@@ -40,6 +40,7 @@ def use_and_withdraw(config: Config, regretted: Submission, folder: Path) -> Non
     (reviewed,) = [
         each for each in sponsor.campaign(1).review().submissions() if each.number == regretted.number % 2**32
     ]
+    assert reviewed.contradicts == "the reference"
     left = before.export(folder / "before") - reviewed.kept
     copy = sponsor.create_dataset(before)
     training = TrainingOptions(steps=2)
@@ -80,7 +81,7 @@ async def test_later_jobs_and_exports_lack_withdrawn_rows(world: World, monkeypa
         )
 
     def submit(name: str, count: int) -> Submission:
-        file = write_table(world.folder / f"{name}.jsonl", count)
+        file = write_table(world.folder / f"{name}.jsonl", count, flipped=name == "eve")
         return Client(config_of(name)).campaign(1).submit(file, wait=True)
 
     monkeypatch.setattr(WalletNode, "hand_over", lambda *_: None)  # no background node may outlive the test

@@ -97,6 +97,7 @@ def review(
 ) -> None:
     """Download and list what a campaign has received, also while it is open.
 
+    It marks the submissions whose labels or answers contradict the others.
     To see the items, and to drop, restore or correct them, use `hydra-node dashboard`.
 
     Example: hydra-node campaign review 1 --sheet people.csv
@@ -107,12 +108,17 @@ def review(
         output.event("sheet", f"wrote {sheet}; it says who is behind each pseudonym, so keep it private", path=sheet)
         return
     rows = []
-    for each in opened.submissions():
+    submissions = opened.submissions()
+    for each in submissions:
         counts = [getattr(each, state) for state in ItemState]
         rows.append(
             [each.number, opened.label_of(each.contributor), *counts, each.unchecked, escape_invisible(each.reasons)]
         )
     output.table("submissions", ("submission", "from", *ItemState, "unchecked", "reasons"), rows, "no submissions")
+    for each in submissions:
+        if each.contradicts and not each.is_dropped:
+            text = f"submission {each.number} contradicts {each.contradicts}: {each.comparison}"
+            output.event("contradiction", text, submission=each.number, contradicts=each.contradicts)
     output.note("to see the items, and to drop, restore or correct them, run: hydra-node dashboard")
 
 

@@ -148,6 +148,8 @@ export class ReviewPage {
       h("div", { class: "panel" }, table("Submissions", columns, submissions)),
       this.#pager(totals.submissions, pageSize),
       hint("The automatic checks do not show that the labels and answers of invited people are right."),
+      submissions.some((each) => each.comparison !== "") &&
+        hint("Labels and answers are compared only where others gave similar items. Some always differ."),
       hint("Unchecked items were accepted although those checks could not judge their class or language."),
       hint(`Look at the data yourself: ${limits}.`),
     ];
@@ -156,6 +158,8 @@ export class ReviewPage {
   #notes(submission) {
     return inlineRow(
       submission.was_invited && !submission.name && tag("invited", "good"),
+      submission.contradicts && tag(`contradicts ${submission.contradicts}`, "bad"),
+      submission.comparison !== "" && tag(submission.comparison),
       submission.unchecked > 0 && tag(`${count(submission.unchecked)} unchecked`),
       submission.reasons !== "" && h("span", { class: "quiet" }, submission.reasons),
     );

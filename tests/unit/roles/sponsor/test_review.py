@@ -15,7 +15,8 @@ from hydra_node import Client
 from hydra_node.cli.main import app
 from hydra_node.errors import HydraError
 from hydra_node.events import Event
-from hydra_node.roles.sponsor.campaigns.review import display
+from hydra_node.protocol.campaigns.row_view import RowView
+from hydra_node.roles.sponsor.campaigns.review import display, marking
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.moderation import MODEL, Moderator
@@ -201,6 +202,30 @@ def test_numbers_are_shown_as_they_were_sent() -> None:
 def test_the_columns_of_a_recording_are_shown(tmp_path: Path, ledger: ReviewLedger) -> None:
     items = Review(deliver(ledger, write_recordings(tmp_path / "clips"), ".", "."), ledger).items(1)
     assert display.Cell("dialect", "coast") in [cell for item in items for cell in display.item_cells(item)]
+
+
+def test_a_submission_with_swapped_labels_is_marked_until_it_is_corrected(
+    tmp_path: Path, ledger: ReviewLedger, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sizes = np.random.default_rng(0).normal(size=(160, 2)).tolist()
+    rows = [{"a": a, "b": b, "label": "xy"[(a > 0) ^ (n >= 120)]} for n, (a, b) in enumerate(sizes)]
+    delivery = deliver(ledger, write_rows(tmp_path / "rows.jsonl", rows), *["." * 40] * 4)
+    policy = MagicMock(view=RowView(delivery.columns), reference="", models={})
+    events: list[Event] = []
+    for _ in range(2):
+        marking.mark_contradictions(MagicMock(), policy, delivery, ledger, events.append)
+    review = Review(delivery, ledger)
+    assert len(events) == marking.count_undecided(ledger, 1) == 1
+    assert [each.contradicts for each in review.submissions()] == [None, None, None, "other submissions"]
+    assert any("similar items are labeled x" in display.remarks(each) for each in review.items(4))
+    monkeypatch.setattr(Client, "campaign", campaign := MagicMock())
+    campaign().review.return_value = review
+    assert "submission 4 contradicts other submissions" in CliRunner().invoke(app, "campaign review 1").output
+
+    for item in review.items(4, count=40):
+        review.correct(4, item.index, "xy"[item.row["a"] > 0])
+    marking.mark_contradictions(MagicMock(), policy, delivery, ledger, events.append)
+    assert not any(each.contradicts for each in review.submissions())
 
 
 def test_the_command_lists_the_submissions(

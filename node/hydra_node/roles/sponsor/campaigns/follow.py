@@ -30,7 +30,7 @@ from hydra_node.roles.participant.own_host import own_collections
 from hydra_node.roles.participant.withdrawals import find_withdrawn, manifest_without, network_name
 from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns.archive import archive
-from hydra_node.roles.sponsor.campaigns.review import indexing, intake, recording
+from hydra_node.roles.sponsor.campaigns.review import indexing, intake, marking, recording
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.exchange import exchange_votes
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
@@ -117,7 +117,7 @@ async def keep_review_current(client: ChainClient, host: Host, campaign: int, co
 
 
 def review(session: Session, number: int) -> Review:
-    """Download and screen what a campaign has received so far, and return its sponsor's `Review` of that.
+    """Download, screen and compare what a campaign has received so far, and return its sponsor's `Review` of that.
 
     Raises:
         HydraError: The wallet is not the campaign's sponsor, or the data is unavailable.
@@ -142,6 +142,11 @@ def review(session: Session, number: int) -> Review:
     async def fetch(report: Listener) -> Review:
         async with WalletNode(session).guest(client) as host:
             received = await _receive(client, host, campaign, session.config, report)
+            policy, delivery, *_ = received
+            try:
+                await asyncio.to_thread(marking.mark_contradictions, host.ipfs, policy, delivery, ledger, report)
+            except HydraError as error:  # the marks only advise
+                report(Notice(f"WARNING: the submissions were not compared with each other: {error}", job=number))
         return Review(received.delivery, received.ledger, names, is_hosted)
 
     return session.run(fetch)
@@ -200,6 +205,9 @@ async def _build(client: ChainClient, host: Host, campaign: int, config: Config,
         command = client.command(f"campaign review {campaign}")
         text = f"kept {pluralize(flagged, 'item')} flagged as hate speech or a threat; to decide, run: {command}"
         report(Notice(text, job=campaign))
+    if marked := await asyncio.to_thread(marking.count_undecided, ledger, delivery.campaign):
+        text = f"kept {pluralize(marked, 'submission')} that the review marks as contradicting; to decide, run: "
+        report(Notice(text + client.command(f"campaign review {campaign}"), job=campaign))
 
     cid = await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
     text = f"dataset {cid}: {pluralize(len(manifest), 'item')}" + (" and the reference" if manifest.reference else "")

@@ -2,7 +2,8 @@
 
 1. `intake` follows the chain and the validators' checks, and downloads the accepted submissions. `delivery` reads them
    back from disk.
-2. `screening` flags personal data in them, and hate speech with the model in `moderation`.
+2. `screening` flags personal data in them, and hate speech with the model in `moderation`. `marking` notes which
+   submissions contradict the others, for which `comparing` turns items into the arrays that `contradictions` tests.
 3. On a hosted network, people listen to one another's recordings and cast `votes`. `exchange` carries the votes from
    the host's page to the sponsor, and the sponsor's decisions back.
 4. In `submissions`, the sponsor browses the items, drops, restores or corrects them, and gets the list of what remains

@@ -51,6 +51,7 @@ def remarks(item: ReviewedItem) -> list[str]:
     check = item.check
     applies = {
         item.reason: item.reason != "",
+        item.contradiction: item.contradiction != "",
         f"doubt {check.doubt or 0:.2f}": check.doubt is not None,
         check.fault.replace("_", " "): check.fault not in ("", ClipFault.NONE),
         f"anomaly {item.anomaly}": check.doubt is None and item.anomaly is not None,

@@ -19,6 +19,8 @@ The table `submissions` has a row for each revealed submission, by its ID on cha
     voted_at      a number that grows whenever its votes change
     commitment    the hash under which it was announced, by which its collection knows it
     needs_no_score  whether a collection holds it, and its items stay even if validators have not scored them
+    contradicts, comparison  see `ReviewedSubmission`
+    compared_among  a digest of all items with which it was last compared
 
 The table `items` has a row for each of their items:
 
@@ -30,6 +32,7 @@ The table `items` has a row for each of their items:
     decision, corrections        the sponsor's `ItemVerdict`, and a JSON list of `Correction`s
     votes_for, votes_against     the listeners' tally, and in `heard` their reason against the item
     groups                       a JSON list of its `Delivery.groups`, once its payload is stored
+    contradiction                see `ReviewedItem`
     lot                          a random number, which orders the clips that nobody doubts
 
 In the table `votes`, a row without a verdict is a clip that is assigned to a listener.
@@ -107,7 +110,13 @@ CREATE VIEW reviewed AS SELECT *,
         ELSE 'unchecked' END AS result
 FROM submissions CROSS JOIN items USING (campaign, submission);
 """
-_MIGRATIONS = (_SCHEMA, _WITH_COLLECTIONS)
+_WITH_COMPARISONS = """
+ALTER TABLE submissions ADD contradicts;
+ALTER TABLE submissions ADD comparison DEFAULT '';
+ALTER TABLE submissions ADD compared_among;
+ALTER TABLE items ADD contradiction DEFAULT '';
+"""
+_MIGRATIONS = (_SCHEMA, _WITH_COLLECTIONS, _WITH_COMPARISONS)
 
 
 class ItemState(StrEnum):

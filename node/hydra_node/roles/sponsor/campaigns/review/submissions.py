@@ -50,6 +50,8 @@ class ReviewedSubmission:
         paid_wei: The submission's pay, which is 0 until the campaign has ended.
         unchecked: How many of its items validators accepted without the means to judge them.
         reasons: Why validators rejected it or some of its items.
+        contradicts: "the reference" or "other submissions" if its labels or answers differ from those unusually often.
+        comparison: How many of its items were compared and differ, in words. Empty if none has been compared.
         is_dropped: Whether the sponsor dropped it as a whole.
         was_invited: Whether its contributor was invited to this campaign.
     """
@@ -64,6 +66,8 @@ class ReviewedSubmission:
     rejected: int
     unchecked: int
     reasons: str
+    contradicts: str | None
+    comparison: str
     is_dropped: bool
     was_invited: bool
 
@@ -82,6 +86,7 @@ class ReviewedItem:
             judge it.
         flags: What the searches for personal data and harmful text found, such as "hate speech". Rejected items are not
             searched.
+        contradiction: What speaks against its label or answer, or "".
         anomaly: How unlike the sponsor's examples a validator found the item, or None if its check is missing.
         check: How likely a recording is to be faulty, the votes on it, and any corrections with their original values.
         row: The cells by column after any correction, with a photo as PNG bytes and a recording as 16 kHz int16
@@ -94,6 +99,7 @@ class ReviewedItem:
     state: ItemState
     reason: str
     flags: tuple[str, ...]
+    contradiction: str
     anomaly: int | None
     check: RowCheck
     row: Row | None
@@ -330,6 +336,7 @@ class Review:
             state=ItemState(row["state"]),
             reason=reason.replace("-", " ").replace("_", " "),
             flags=tuple(filter(None, flags)),
+            contradiction=row["contradiction"],
             anomaly=row["anomaly"],
             check=check,
             row=self._delivery.decode(corrected) if corrected else None,
@@ -354,6 +361,8 @@ def _summarize(rows: Sequence[sqlite3.Row]) -> ReviewedSubmission:
         **{state.value: states[state] for state in ItemState},
         unchecked=unchecked,
         reasons=first["rejection"] or explained,
+        contradicts=first["contradicts"],
+        comparison=first["comparison"],
         is_dropped=first["drop_all"] is not None,
         was_invited=first["invitation"] != "",
     )
