@@ -35,6 +35,7 @@ MODULES = {
     Extra.SPONSOR: (
         *_MODELS,
         "av",
+        "fsspec",
         "jiwer",
         "onnx",
         "pandas",

@@ -47,8 +47,9 @@ def member(*arguments: object) -> Iterator[subprocess.Popen[str]]:
             yield process
         finally:
             if process.poll() is None:
-                for each in (*psutil.Process(process.pid).children(recursive=True), process):
+                for each in psutil.Process(process.pid).children(recursive=True):
                     each.kill()
+                process.kill()
 
 
 def test_two_members_of_which_one_is_killed_end_with_the_result_of_one_process(tmp_path: Path) -> None:

@@ -55,7 +55,7 @@ def replicate(loop: Loop) -> LoopModel:
 
 
 def contribute(loop: Loop, model: LoopModel, positions: np.ndarray) -> np.ndarray:
-    accumulator = Accumulator(model, positions, 7)
+    accumulator = Accumulator(model, positions, len(positions), 7)
     for each in list(accumulator.micro_batches):
         loss = loop.backward((IMAGES[each], LABELS[each]), model.steps)
         model.check_unmodified()

@@ -175,5 +175,7 @@ def test_a_number_is_predicted_from_a_text_as_reported(client, seen, tmp_path, m
     assert outcome.metric is Metric.RMSE
     assert outcome.overall.score.value == pytest.approx(np.mean((answers - test.score) ** 2) ** 0.5, rel=1e-3)
     assert outcome.overall.score.value < test.score.std() / 2
-    on_held_out = json.loads((out / "metrics.json").read_text())["after"]["rmse"]
-    assert on_held_out == pytest.approx(outcome.overall.score.value, rel=0.7)
+    # Training measures the standardized label, and the assessment runs the export, on the same held-out rows.
+    metrics = json.loads((out / "metrics.json").read_text())
+    in_training = metrics.get("trained", metrics["after"])["rmse"]
+    assert in_training == pytest.approx(metrics["assessment"]["trained"]["value"], rel=0.05)
