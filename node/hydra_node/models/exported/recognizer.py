@@ -7,7 +7,6 @@ errors are therefore those that a user gets. For the same reason, the module mus
 from pathlib import Path
 from typing import Any
 
-import av
 import numpy as np
 
 RATE = 16_000  # samples per second
@@ -16,6 +15,8 @@ FRAME = RATE // 100  # the samples of 10 ms
 
 def read_sound(path: str) -> Any:
     """Decode an audio file to one channel of float32 samples at 16 kHz. Raises ValueError if it holds no sound."""
+    import av  # only here, so that Hydra can import the rest where this is not installed
+
     resampler = av.AudioResampler("flt", rate=RATE)
     parts = []
     # FFmpeg goes by a file's content. A playlist would make it open other files or addresses, if it had a protocol.
