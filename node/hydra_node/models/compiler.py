@@ -54,10 +54,14 @@ class TracedProgram(NamedTuple):
     trainable: Mapping[str, Array]
     frozen: Mapping[str, Frozen]
 
-    def fastest_plan(self, budget: Budget) -> MemoryPlan:
-        """Return the fastest way to run the program in a memory `budget`, or raise InvalidRequestError."""
+    def fastest_plan(self, budget: Budget, lengths: Sequence[int] = ()) -> MemoryPlan:
+        """Return the fastest way to run the program in a memory `budget`, given any `lengths` of its samples.
+
+        Raises:
+            InvalidRequestError: No way fits.
+        """
         parameters = sum(tensor.size for tensor in self.trainable.values())
-        return first_fitting_plan(candidate_plans(self.graphs, self.frozen), parameters, budget)
+        return first_fitting_plan(candidate_plans(self.graphs, self.frozen, lengths), parameters, budget)
 
     def write(
         self, folder: Path, plan: MemoryPlan, targets_per_sample: float = 1.0, lengths: Sequence[int] = ()
@@ -212,7 +216,7 @@ def compile_draft(
         traced = trace(drafted.module, drafted.loss, drafted.feeds, shapes)
 
     budget = _budget(drafted, options, shapes, ceiling_bytes)
-    plan = traced.fastest_plan(budget)
+    plan = traced.fastest_plan(budget, drafted.lengths)
     has_frozen_weights = not all(each.requires_grad for each in drafted.module.parameters())
     if slowdowns := plan.slowdowns(has_frozen_weights=has_frozen_weights):
         limit = "see --memory" if budget.machine_bytes < ceiling_bytes else "the most that this network allows"

@@ -8,10 +8,12 @@ Two measures save memory. Both cost time, and neither changes a bit of a result:
 """
 
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import NamedTuple
 
+from hydra_node.compute.engine.frozen_stage import rounded_states, split_graph
 from hydra_node.compute.engine.profiler import executor_bytes, vector_bytes
 from hydra_node.compute.engine.program import Graphs, describe_frozen, frozen_stream_bytes
 from hydra_node.compute.exact.fused import planner
@@ -21,6 +23,7 @@ from hydra_node.models.options import InvalidRequestError
 from hydra_node.system.memory import MEMORY_SHARE, USABLE_SHARE
 
 MIN_COMPACT_SIZE = 1 << 12  # smaller matrices would save next to nothing
+RARE_SHARE = 0.25  # of the tokens, whose recomputation slows a job by less than a tenth
 JOB_SHARE = MEMORY_SHARE * USABLE_SHARE
 """The fraction of a machine's advertised memory, such as 8 GB, that a job may use.
 
@@ -67,17 +70,20 @@ class MemoryPlan(NamedTuple):
         phrases = []
         if has_frozen_weights and not self.cache_weights:
             phrases.append("convert the frozen weights again for each micro-batch")
-        if self.recomputed:
+        if self.recomputed and not self.cache_weights:  # with the cache, that is only done for rare samples
             phrases.append("recompute activations")
         return phrases
 
 
-def candidate_plans(graphs: Mapping[int, Graphs], frozen: Mapping[str, Frozen]) -> Iterator[MemoryPlan]:
+def candidate_plans(
+    graphs: Mapping[int, Graphs], frozen: Mapping[str, Frozen], lengths: Sequence[int] = ()
+) -> Iterator[MemoryPlan]:
     """Yield the ways to run a program, from the fastest to the one that takes the least memory.
 
     Args:
         graphs: The traced graphs, by the padded length of their micro-batches.
         frozen: The frozen weights and the graphs' constants, by input name.
+        lengths: The length of each of the job's samples, if that is known.
     """
     encodings = _choose_encodings(graphs, frozen)
     stored_bytes = frozen_stream_bytes(describe_frozen(frozen, encodings))
@@ -86,21 +92,35 @@ def candidate_plans(graphs: Mapping[int, Graphs], frozen: Mapping[str, Frozen]) 
         running_bytes = executor_bytes([graph for pair in graphs.values() for graph in pair], encodings, caches)
         return MemoryPlan(graphs, recomputed, encodings, caches, stored_bytes + running_bytes)
 
-    # The cache is given up before anything is recomputed. Quantizing a weight again takes the time of a few dozen
-    # tokens, whereas recomputation repeats the work for every token.
+    def recomputing(pair: Graphs) -> Graphs:
+        # The frozen layers' result is kept where a machine may have it on disk.
+        kept = rounded_states(pair.gradient, frozen) if split_graph(pair.gradient, frozen) else set()
+        return pair._replace(gradient=with_recomputation(pair.gradient, kept))
+
+    # Quantizing a weight again takes the time of a few dozen tokens, whereas recomputation repeats the work for every
+    # token. So the cache is given up before anything is recomputed, except for the longest samples if they are rare.
     recomputed: frozenset[int] = frozenset()
     yield make_plan(graphs, recomputed, caches=True)
+    if rare := _rare_buckets(sorted(graphs), lengths):
+        lean = {each: recomputing(graphs[each]) for each in rare}
+        yield make_plan({**graphs, **lean}, rare, caches=True)
     smallest = make_plan(graphs, recomputed)
     yield smallest
     sizes = {bucket: make_plan({bucket: pair}, recomputed).nbytes for bucket, pair in graphs.items()}
     for bucket in sorted(sizes, key=lambda bucket: -sizes[bucket]):
-        pair = graphs[bucket]
-        graphs = {**graphs, bucket: pair._replace(gradient=with_recomputation(pair.gradient))}
+        graphs = {**graphs, bucket: recomputing(graphs[bucket])}
         recomputed |= {bucket}
         plan = make_plan(graphs, recomputed)
         if plan.nbytes < smallest.nbytes:
             smallest = plan
             yield plan
+
+
+def _rare_buckets(buckets: Sequence[int], lengths: Sequence[int]) -> frozenset[int]:
+    """Return the longest of some ascending `buckets`, as far as they hold at most RARE_SHARE of the samples' tokens."""
+    allowed = RARE_SHARE * sum(lengths)
+    beyond = {longer: sum(each for each in lengths if each > shorter) for shorter, longer in pairwise(buckets)}
+    return frozenset(bucket for bucket, tokens in beyond.items() if lengths and tokens <= allowed)
 
 
 def first_fitting_plan(plans: Iterable[MemoryPlan], parameters: int, budget: Budget) -> MemoryPlan:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import CancelledError
 from datetime import timedelta
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.compute.data.sampler import Sampler
@@ -120,6 +120,8 @@ def train_alone(
     first_step = last_finite_step = state.step
     started = saved_at = reported_at = time.monotonic()
     losses = []
+    first_pass = math.ceil(len(samples) / spec.global_batch)
+    measured_from = None
     while True:
         try:
             if should_stop(model, state) or state.step == spec.steps:
@@ -138,18 +140,37 @@ def train_alone(
             saved.keep_only(state)
             saved_at = time.monotonic()
         taken = state.step - first_step
+        reading = Reading(state.step, now, states.missed_seconds if states else 0)
         interval = min(PROGRESS_SECONDS + (now - started) / 10, CHECKPOINT_SECONDS)  # a long run needs fewer lines
         if is_last or taken == 1 or now >= reported_at + interval:
-            step_seconds = (now - started) / taken if taken > 1 else None  # the first step also loads the kernels
-            report(_progress(spec, state.step, statistics.fmean(losses), step_seconds))
+            left = measured_from and seconds_left(measured_from, reading, first_pass, spec.steps)
+            report(_progress(spec, state.step, statistics.fmean(losses), left))
             reported_at = now
             losses.clear()
+        if taken == 1 or state.step == first_pass:  # the first step also loads the kernels
+            measured_from = reading
 
 
-def _progress(spec: TrainingSpec, done: int, loss: float, step_seconds: float | None) -> Progress:
+class Reading(NamedTuple):
+    """A clock's `seconds` after a `step`, and how many seconds had gone into frozen layers that were not cached."""
+
+    step: int
+    seconds: float
+    missed_seconds: float
+
+
+def seconds_left(earlier: Reading, now: Reading, first_pass: int, steps: int) -> float:
+    """Estimate the rest of a job of so many `steps`, whose frozen layers run only during the `first_pass` of them."""
+    missed = now.missed_seconds - earlier.missed_seconds
+    uncached_steps = (min(first_pass, steps) if now.step <= first_pass else steps) - now.step
+    total = (now.seconds - earlier.seconds - missed) * (steps - now.step) + missed * uncached_steps
+    return total / (now.step - earlier.step)
+
+
+def _progress(spec: TrainingSpec, done: int, loss: float, left: float | None) -> Progress:
     text = f"step {done:,} of {spec.steps:,}: loss {loss:.4f}"
-    if step_seconds and done < spec.steps:
-        text += f", about {timedelta(seconds=round((spec.steps - done) * step_seconds))} left"
+    if left and done < spec.steps:
+        text += f", about {timedelta(seconds=round(left))} left"
     return Progress(text, done, loss if math.isfinite(loss) else None)
 
 

@@ -22,7 +22,7 @@ from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.tasks import language_modeling
 from hydra_node.models.huggingface.tasks.language_modeling import language_loss
 from hydra_node.models.huggingface.tasks.text import PADDING, token_label_feed
-from hydra_node.models.memory_plan import JOB_SHARE, Budget
+from hydra_node.models.memory_plan import JOB_SHARE, Budget, candidate_plans
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import Task, TransformersRecipe
 from tests.support.training.digits import digits_spec
@@ -152,3 +152,11 @@ def test_a_model_whose_decoder_is_its_output_layer_gets_its_loss_as_a_whole(monk
     tokens = torch.arange(21).view(3, 7)
     expected = token_loss(model(input_ids=tokens).logits, tokens)
     torch.testing.assert_close(language_modeling.next_token_loss(model, tokens, tokens), expected)
+
+
+@pytest.mark.parametrize(("long_samples", "keeps_cache"), [(1, True), (50, False)])
+def test_a_few_long_samples_do_not_slow_all_others(long_samples, keeps_cache):
+    lengths = [8] * 100 + [64] * long_samples
+    fastest, second, *_ = candidate_plans(traced().graphs, traced().frozen, lengths)
+    assert second.nbytes < fastest.nbytes and second.cache_weights == keeps_cache
+    assert second.recomputed == ({64} if keeps_cache else set())

@@ -32,7 +32,7 @@ def split_graph(graph: Graph, frozen_inputs: Collection[str]) -> Stages | None:
     """
     if any(shape[:1] != (1,) for name, (_, shape) in graph.inputs.items() if name.startswith("batch/")):
         return None
-    candidates = _rounded_states(graph, frozen_inputs)
+    candidates = rounded_states(graph, frozen_inputs)
     needed = _ancestors(graph, [view.node for view in graph.outputs.values()], stop_at=candidates)
     cut = {f"frozen-state/{number}": index for number, index in enumerate(sorted(needed & candidates))}
     if not 0 < sum(graph.nodes[index].size for index in cut.values()) <= MAX_STATE_ELEMENTS:
@@ -50,7 +50,7 @@ def split_graph(graph: Graph, frozen_inputs: Collection[str]) -> Stages | None:
     return Stages(frozen, rest) if pays and repeats_little else None
 
 
-def _rounded_states(graph: Graph, frozen_inputs: Collection[str]) -> set[int]:
+def rounded_states(graph: Graph, frozen_inputs: Collection[str]) -> set[int]:
     """Return the nodes of integers that follow from a matrix product, and from nothing but the sample and weights."""
     varying: set[int] = set()
     costly: set[int] = set()

@@ -10,6 +10,7 @@ means that nobody who lacks the sample can read the entry, so erasing a withdraw
 import logging
 import os
 import shutil
+import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from weakref import WeakKeyDictionary
@@ -42,12 +43,16 @@ class StateCache:
 
     A full cache takes no more entries, because a job reads its samples in turn, and would replace each entry before its
     next use. The next job makes room instead, by deleting the entries that were used longest ago.
+
+    Attributes:
+        missed_seconds: The time that computing the missing entries has taken so far.
     """
 
     def __init__(self, folder: Path, max_bytes: int = MAX_BYTES) -> None:
         self._folder = folder
         self._max_bytes = max_bytes
         self._room: float | None = None
+        self.missed_seconds = 0.0
 
     def get(self, key: bytes) -> dict[str, Array] | None:
         """Return the flat arrays that were stored under `key`, or None if they are missing or damaged."""
@@ -118,7 +123,9 @@ class CachingExecutor(Executor):
             else:
                 states = dict(missing.setdefault(key, GraphRun(frozen, inputs, zero_totals(frozen))).totals)
             rests.append(GraphRun(rest, {**inputs, **states}, totals))
+        started = time.monotonic()
         self._inner.accumulate_each(list(missing.values()), spare_bytes)
+        self._cache.missed_seconds += time.monotonic() - started
         for key, run in missing.items():
             self._cache.put(key, run.totals)
         self._inner.accumulate_each(rests, spare_bytes)

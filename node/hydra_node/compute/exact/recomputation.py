@@ -10,6 +10,7 @@ The cuts follow from the graph alone. In a transformer they fall between layers,
 
 import itertools
 from collections import deque
+from collections.abc import Set
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -27,11 +28,11 @@ class _ForwardPass(NamedTuple):
     saved: list[int]
 
 
-def with_recomputation(graph: Graph) -> Graph:
+def with_recomputation(graph: Graph, kept: Set[int] = frozenset()) -> Graph:
     """Apply activation checkpointing to a gradient graph: return a graph with identical outputs that needs less memory.
 
     The new graph computes most activations again during the backward pass instead of keeping them. `graph` must come
-    from `trace_gradient`, and is returned unchanged if nothing would be saved.
+    from `trace_gradient`, and is returned unchanged if nothing would be saved. No node in `kept` is computed twice.
 
     Raises:
         InvalidGraphError: The result would have too many nodes.
@@ -41,7 +42,7 @@ def with_recomputation(graph: Graph) -> Graph:
     if not cuts:
         return graph
     # The backward pass begins with the last segment, so recomputing that one would save nothing.
-    checkpoints = _crossing(forward, cuts)
+    checkpoints = _crossing(forward, cuts).union(kept)
     dropped = {index for index in range(cuts[-1]) if forward.sizes[index] and index not in checkpoints}
     return _rewrite(graph, len(forward.sizes), dropped)
 

@@ -57,7 +57,7 @@ They do not depend on the data, so that the frozen layers' results for a clip al
 _MIN_SAVED_FRAMES = 600  # of padding in each pass, for which it pays to trace one more length
 _FRAME_VALUES = 160
 _FRAMES_PER_SECOND = 50
-_AIMED_BYTES = 3.1e9  # with which the whole process stays below 4 GB
+_AIMED_BYTES = 2.8e9  # with which the whole process stays below 4 GB
 
 # Costs in units of one layer's forward pass.
 _TUNED_LAYER_COST, _HEAD_COST, _SMALL_MODEL_COST, _CLIP_OVERHEAD_FRAMES = 2.3, 0.4, 3.5, 16

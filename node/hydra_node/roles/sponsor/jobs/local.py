@@ -93,6 +93,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
                 states = StateCache(session.config.home / STATES_FOLDER)
                 train = partial(_train, ipfs, planned._replace(spec=spec), folder, threads, report, states=states)
                 trained = await run_stoppable(partial(train, stops_early=request.early_stopping))
+                release_freed_memory()
                 exported = await _export(ipfs, trained, out, inputs.pseudonyms, report)
             filesystem.discard(folder)
         return exported

@@ -16,6 +16,7 @@ import transformers
 from harness import recognizers
 from harness.error_rates import character_error
 from hydra_node import Client, Config, JobRequest, TrainingOptions
+from hydra_node.compute.engine.frozen_stage import split_graph
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state_cache import StateCache
 from hydra_node.compute.inputs import open_samples
@@ -23,6 +24,7 @@ from hydra_node.datasets import audio
 from hydra_node.errors import HydraError
 from hydra_node.models.exported.ctc_decoding import features_of
 from hydra_node.models.exported.prediction_code import describe_usage
+from hydra_node.models.memory_plan import candidate_plans
 from hydra_node.models.saving import read_recipe
 from hydra_node.models.speech.network import FEATURE_LEVELS
 from hydra_node.roles.sponsor.jobs.planning import drafting
@@ -175,3 +177,11 @@ def test_onnx_runtime_runs_the_export_as_the_card_says(workshop, base):
         features, expected = logits_of(out, text)
         [found] = session.run(None, {"input_features": features.numpy()})
         np.testing.assert_allclose(found, expected, atol=0.05 * expected.abs().max().item())
+
+
+def test_a_graph_that_recomputes_its_activations_still_runs_its_frozen_layers_once(workshop, base):
+    program = workshop.compile(workshop.draft(base, rows_of(workshop, sentences(2)), validation_split=0))
+    frozen = program.read_frozen()
+    fastest, *_, smallest = candidate_plans(program.graphs, frozen)
+    usual, lean = (split_graph(pair.gradient, frozen) for plan in (fastest, smallest) for pair in plan.graphs.values())
+    assert lean.frozen.operations == usual.frozen.operations and lean.rest.operations > usual.rest.operations
