@@ -95,7 +95,7 @@ def ctc_defaults(clips: int, *, is_quick: bool) -> Defaults:
     """Return the default hyperparameters for teaching a speech encoder to write, on so many `clips`."""
     batch = 8 if clips < 3000 else 16 if clips < 12_000 else 32
     # A new head needs some hundreds of steps, however few clips there are.
-    epochs = min(max(8 if is_quick else 4, round(400 * batch / clips)), MAX_DEFAULT_EPOCHS)
+    epochs = min(max(8 if is_quick else 5, round(400 * batch / clips)), MAX_DEFAULT_EPOCHS)
     optimizer = {"name": "block-muon", "schedule": "trapezoid", "warmup": 5}
     lr = 3e-3 * math.sqrt(batch / 8)
     return Defaults(epochs, batch, lr, 200, max_lr=1e-2, max_batch=batch, optimizer=optimizer)

@@ -92,7 +92,7 @@ def beam_search(probabilities: Any, letters: list[str], ngrams: Ngrams, weight: 
                     grown[text][1] += sounding * probability
                 before = blank if letter == text[-1] else blank + sounding
                 grown[text + letter][1] += before * probability * factor((text + letter)[-ngrams.order :])
-        best = sorted(grown.items(), key=lambda each: -sum(each[1]))[:16]
+        best = sorted(grown.items(), key=lambda each: -sum(each[1]))[:48]
         if best:
             top = sum(best[0][1])
             beams = {text: [each / top for each in paths] for text, paths in best if sum(paths) > 1e-5 * top}
