@@ -7,6 +7,7 @@ from typing import Annotated, Self
 import msgspec
 from msgspec import Meta, ValidationError, structs
 
+from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.client import Rpc
@@ -95,6 +96,11 @@ class Deployment(Document, frozen=True, kw_only=True, omit_defaults=True):
     def _validate(self) -> None:
         addresses = {name: _checksummed(f"addresses.{name}", address) for name, address in self.addresses.items()}
         structs.force_setattr(self, "addresses", addresses)
+
+    def loses_tokens_at(self, address: str) -> bool:
+        """Return whether `address` is zero or one of these contracts, from which no plain transfer comes back."""
+        factories = [self.origin.factory] if self.origin else []
+        return address.lower() in map(str.lower, (ZERO_ADDRESS, *factories, *self.addresses.values()))
 
     @classmethod
     def load(cls, path: Path) -> Self:

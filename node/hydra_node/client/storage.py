@@ -12,6 +12,7 @@ from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo import bridge
 from hydra_node.session.node import WalletNode
+from hydra_node.session.own_host import HOST_FOLDER
 from hydra_node.session.session import Session
 
 
@@ -83,10 +84,11 @@ class Storage:
         path = Path(content).expanduser()
         with kubo.connect(self._session) as daemon:
             self._session.report(Busy(f"copying {content} to Kubo"))
+            # `ipfs get` names what it saves by its CID. Such a folder may have been changed since, so the CID wins.
             if content and path.exists() and not _is_cid(str(content)):
                 unixfs.scan(path)  # which refuses a link, since that could lead to anything on this machine
                 return str(daemon.add_by_daemon(path.resolve()))
-            if self._session.host_key is not None:
+            if self._is_hosted():
                 raise HydraError(
                     f"{content} is no file or folder, and what a node keeps for a hosted network is only for members",
                     remedy="if they agree, save it with `job export` or `dataset pull`, and publish that folder",
@@ -98,15 +100,24 @@ class Storage:
     def fetch(self, cid: str) -> None:
         """Download content from IPFS through the Kubo daemon of the setting `ipfs_api`, and pin it in this node.
 
+        The dataset of "campaign:N" comes from Hydra's peers instead.
+
         Raises:
             HydraError: No daemon is set, or the content is not found.
         """
         from hydra_node.roles.participant import kubo
 
-        # On a hosted network, a campaign's CID is private, and Kubo would pass it on to strangers.
-        root = self._resolve(cid) if self._session.host_key is None else Cid.parse(cid)
+        root = self._resolve(cid)
+        if not _is_cid(cid):  # Kubo would tell strangers a campaign's CID, with which they could get its examples
+            self._store.pin(root)
+            return
         with kubo.connect(self._session) as daemon:
             bridge.copy_from_kubo(self._store, root, daemon, kubo.show_progress(self._session, cid))
+
+    def _is_hosted(self) -> bool:
+        """Return whether the node's content is a hosted network's. A host's home reads that also without a network."""
+        session = self._session
+        return session.host_key is not None if session.has_network else (session.config.home / HOST_FOLDER).exists()
 
     def _resolve(self, name: str) -> Cid:
         from hydra_node.roles.sponsor.campaigns import data_sources
@@ -118,7 +129,6 @@ class Storage:
 
 
 def _is_cid(name: str) -> bool:
-    """`ipfs get` names what it saves by its CID. Such a folder may have been changed since, so the CID wins."""
     try:
         Cid.parse(name)
     except InvalidCidError:

@@ -81,16 +81,17 @@ def test_each_browser_is_paid_once_although_the_gateway_is_killed_twice(world: W
         assert {address: ledger.statement(address).account.paid for address in due} == due
 
 
-def test_pay_goes_to_the_payout_address(world: World) -> None:
+def test_pay_goes_to_the_payout_address_unless_it_would_be_lost_there(world: World) -> None:
     world.fund("gateway")
-    client, (browser, payout, *_) = world.client("gateway"), SAMPLES
+    client, (browser, payout, mistaken, *_) = world.client("gateway"), SAMPLES
     with BrowserLedger.opened(ledger_path(client, world.folder)) as ledger:
         ledger.set_payout(browser, payout)
+        ledger.set_payout(mistaken, client.token.address.lower())
         ledger.open_job(JOB, WageTerms(HYDRA, commission=0))
-        ledger.record(JOB, 0, GradientWork({browser: 3}))
+        ledger.record(JOB, 0, GradientWork({browser: 3, mistaken: 2}))
         ledger.close_job(JOB, 1, 1000 * HYDRA)
     pay(client, world.folder)
-    assert [client.token.balance_of(each) for each in (browser, payout)] == [0, 3 * HYDRA]
+    assert [client.token.balance_of(each) for each in (browser, payout, mistaken)] == [0, 3 * HYDRA, 2 * HYDRA]
 
 
 def test_a_job_on_another_deployment_does_not_pay_the_browsers_of_its_namesake(world: World) -> None:

@@ -10,9 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.tx import sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.gateway.data.budget import BudgetedRelayer, ResourceAmounts, UnsignedUpload
 from hydra_node.gateway.data.relayer import DAY_SECONDS
@@ -133,6 +135,31 @@ async def test_a_revoked_submission_is_erased_and_may_be_sent_again(scene: Scene
         await scene.reach(relayer, "revoked")
         await eventually(lambda: not scene.host.store.has(Cid.parse(sent.cid)), "the erasure", 60)
         await asyncio.to_thread(accept, relayer, scene.draft(relayer, 1), 1)
+
+
+async def test_a_withdrawal_that_has_reverted_on_the_chain_is_not_paid_for_again(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client, visitor = scene.client, phone(1)
+    async with BudgetedRelayer(scene.host, client, AMPLE).running() as relayer:
+        await scene.opened(relayer)
+        draft = scene.draft(relayer, 1)
+        await asyncio.to_thread(accept, relayer, draft, 1)
+        await scene.reach(relayer, "revealed")
+
+    # As with an account whose own code burns gas only once it is in a block.
+    monkeypatch.setattr(sender, "simulate", lambda *_: 30_000)
+    commitment = draft.submission.commitment
+    signature = visitor.sign_typed_data(revoke_authorization(client, scene.campaign, commitment))
+    with pytest.raises(RevertedError) as failure:
+        await asyncio.to_thread(relayer.revoke, scene.campaign, visitor.address, commitment, signature)
+    assert failure.value.transaction
+
+    ether = client.rpc.balance_of(client.address)
+    for each in (relayer, BudgetedRelayer(scene.host, client, AMPLE)):  # the second is as after a restart
+        with pytest.raises(RelayRefusedError, match="has failed on the chain"):
+            await asyncio.to_thread(each.revoke, scene.campaign, visitor.address, commitment, signature)
+    assert client.rpc.balance_of(client.address) == ether
 
 
 async def test_withdrawing_does_not_renew_an_invitation_without_end(scene: Scene) -> None:

@@ -32,6 +32,7 @@ from hydra_node.ipfs.kubo.store_client import StoreClient
 from hydra_node.p2p.host import Host
 from hydra_node.roles.sponsor.campaigns import data_sources
 from hydra_node.session.node import WalletNode
+from hydra_node.session.own_host import HOST_FOLDER
 from tests.support.ipfs.server import serving
 
 CSV = b"size,label\n1,a\n2,b\n3,a\n"
@@ -125,6 +126,24 @@ def test_a_hosted_networks_data_never_reaches_kubo(kubo: Daemon) -> None:
 
     public = StoreClient(kubo).add(CSV + b"4,b\n")
     assert Path(data_sources.fetch(client.session, str(public))).read_bytes() == CSV + b"4,b\n"
+
+
+def test_a_hosts_home_keeps_its_data_also_while_it_names_no_network(kubo: Daemon) -> None:
+    client, store = client_of(kubo)
+    (client.config.home / HOST_FOLDER).mkdir(parents=True)
+    for name in (str(StoreClient(store).add(b"only for the class")), "campaign:1"):
+        with pytest.raises(HydraError, match="only for members"):
+            client.storage.publish(name)
+    assert not kubo.used_bytes()
+
+
+def test_kubo_never_learns_a_campaigns_cid(kubo: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
+    client, store = client_of(kubo)
+    dataset = StoreClient(store).put_node({"rows": 1}, pin=False)
+    monkeypatch.setattr(data_sources, "_ask_network_or_archive", lambda _session, _number: str(dataset))
+    assert data_sources.fetch(client.session, "campaign:1") == str(dataset)
+    client.storage.fetch("campaign:1")
+    assert store.is_pinned(dataset) and not kubo.asked
 
 
 async def test_neither_a_peer_nor_the_chain_makes_a_node_ask_kubo(kubo: Daemon, tmp_path: Path) -> None:

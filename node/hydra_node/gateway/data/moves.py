@@ -15,7 +15,6 @@ from functools import cached_property
 from typing import Any
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.contracts.forwarder import MOVE_GAS, Forwarding, TokenMove, find_forwarding
 from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.tx.transactions import TransactionRejectedError
@@ -156,9 +155,7 @@ class PayMover:
         return MoveAttempt(owner, earned, nonce, subnet, gas, self._relayer.now)
 
     def _check(self, move: TokenMove) -> None:
-        deployment = self._client.deployment
-        factories = [deployment.origin.factory] if deployment.origin else []
-        if move.recipient in (ZERO_ADDRESS, self._forwarding().address, *factories, *deployment.addresses.values()):
+        if move.recipient == self._forwarding().address or self._client.deployment.loses_tokens_at(move.recipient):
             raise RelayRefusedError("tokens at that address would be lost", remedy="enter the address of a wallet")
         if move.recipient == move.owner:
             raise RelayRefusedError("the pay is already at that address", remedy="enter the address of a wallet")

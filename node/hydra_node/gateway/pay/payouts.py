@@ -122,6 +122,8 @@ class Payouts:
 
         def transfer(payment: Payment) -> None:
             recipient = self._ledger.recipient(payment.signer)
+            if self._client.deployment.loses_tokens_at(recipient):  # a visitor may paste the token's address
+                recipient = payment.signer
             actions.transfer(self._client, recipient, payment.wei, f"browser-pay/{payment.id}")
             self._ledger.mark_sent(payment)
 
