@@ -4,7 +4,7 @@ The transcripts come from the job's own training samples, so that any machine ca
 them has to be erased after a withdrawal. The network runs once on each clip, and only the search is repeated.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from hydra_node.compute.data.samples import SampleSource
+from hydra_node.errors import UnsupportedModelError
 from hydra_node.evaluation.metrics import Prediction
 from hydra_node.evaluation.results import Decoding
 from hydra_node.evaluation.transcripts import score_transcripts
@@ -20,6 +21,7 @@ from hydra_node.ipfs.atomic_files import atomic_write
 from hydra_node.models.exported.ctc_decoding import DECODING_FILE, NGRAMS_FILE, Ngrams, Recognizer
 from hydra_node.models.speech.exporting import DecodingSettings
 from hydra_node.models.speech.ngrams import MAX_CHARACTERS, arpa_lines
+from hydra_node.system import filesystem
 
 _WEIGHTS = (0.1, 0.3, 0.45, 0.6, 0.8, 1.0)
 _BONUSES = (0.0, 0.5, 1.0, 1.5, 2.0, 2.5)
@@ -32,9 +34,10 @@ def read_transcripts(train: SampleSource, letters: str) -> set[str]:
     symbols = ["", *letters]
     found: set[str] = set()
     for batch in train.batches(64):
-        found.update(
-            "".join(symbols[each] for each in row if each < len(symbols)) for row in batch.tensors["label"].tolist()
-        )
+        labels = batch.tensors["label"]
+        if labels.ndim != 2 or labels.dtype.kind != "i" or not 0 <= labels.min() <= labels.max() < len(symbols):
+            raise UnsupportedModelError("the job's samples are not those of a speech model")
+        found.update("".join(symbols[each] for each in row) for row in labels.tolist())
         if sum(map(len, found)) > MAX_CHARACTERS:
             break
     return found
@@ -56,9 +59,9 @@ def choose_decoding(
     def error_of(predictions: Sequence[Prediction]) -> float:
         return sum(each.total for each in predictions) / max(1, sum(each.size for each in predictions))
 
-    def search(sentences: Iterable[str]) -> tuple[float, float, list[Prediction]]:
+    def search(sentences: Collection[str]) -> tuple[float, float, list[Prediction]]:
         """Return the best weight and bonus with the n-grams of `sentences`, by walking downhill on a grid."""
-        recognizer.ngrams = Ngrams(arpa_lines(sentences, recognizer.settings["letters"]))
+        recognizer.ngrams = Ngrams(arpa_lines(sentences, recognizer.settings["letters"])) if any(sentences) else None
 
         @cache
         def scored(row: int, column: int) -> list[Prediction]:
@@ -93,6 +96,6 @@ def write_ngrams(folder: Path, sentences: Sequence[str], decoding: Decoding | No
         with atomic_write(folder / NGRAMS_FILE) as file:
             file.writelines(map(str.encode, arpa_lines(sentences, settings.letters)))
     else:
-        (folder / NGRAMS_FILE).unlink(missing_ok=True)
+        filesystem.remove(folder / NGRAMS_FILE)
     if decoding:
         msgspec.structs.replace(settings, weight=decoding.weight, bonus=decoding.bonus).save(folder)

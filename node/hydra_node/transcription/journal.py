@@ -4,6 +4,7 @@ from pathlib import Path
 
 import msgspec
 
+from hydra_node.system import filesystem
 from hydra_node.transcription import Utterance
 
 _DECODER = msgspec.json.Decoder(tuple[str, str, Utterance])
@@ -36,4 +37,4 @@ class DraftJournal:
 
     def delete(self) -> None:
         """Delete the file, once the recording's transcript is written."""
-        self._file.unlink(missing_ok=True)
+        filesystem.remove(self._file)

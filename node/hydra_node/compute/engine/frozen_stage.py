@@ -37,6 +37,8 @@ def split_graph(graph: Graph, frozen_inputs: Collection[str]) -> Stages | None:
     cut = {f"frozen-state/{number}": index for number, index in enumerate(sorted(needed & candidates))}
     if not 0 < sum(graph.nodes[index].size for index in cut.values()) <= MAX_STATE_ELEMENTS:
         return None
+    if not cut.keys().isdisjoint(frozen_inputs):  # an executor would read that weight in place of the state
+        return None
     shapes = {name: graph.nodes[index].shape for name, index in cut.items()}
     states = {name: View(cut[name], shape, contiguous_strides(shape), 0) for name, shape in shapes.items()}
     given = {cut[name]: Node(Operator.INPUT, DType.INT, shape, name=name) for name, shape in shapes.items()}

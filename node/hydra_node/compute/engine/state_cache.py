@@ -8,6 +8,7 @@ means that nobody who lacks the sample can read the entry, so erasing a withdraw
 """
 
 import logging
+import math
 import os
 import shutil
 import time
@@ -21,7 +22,7 @@ from blake3 import blake3
 from nacl.exceptions import CryptoError
 from nacl.secret import SecretBox
 
-from hydra_node.compute.engine.frozen_stage import Stages, split_graph
+from hydra_node.compute.engine.frozen_stage import MAX_STATE_ELEMENTS, Stages, split_graph
 from hydra_node.compute.exact.execution import Executor, GraphRun, zero_totals
 from hydra_node.compute.exact.graph import VERSION, Array, Graph, Operator
 from hydra_node.compute.exact.weights import Frozen, encoding_of, stored_array
@@ -32,6 +33,8 @@ STATES_FOLDER = "states"
 MAX_BYTES = 4 * 10**9
 """The most that a cache of frozen layers' results takes on disk: about twenty hours of speech."""
 _FREE_SHARE = 0.25  # of the disk's free space, beyond which the cache does not grow
+_GROUP_ELEMENTS = 2 * MAX_STATE_ELEMENTS  # of the states that are in memory at once
+_BLOCK_BYTES = 4096  # the least that a file takes
 _TYPES = ("i1", "<i2", "<i4")
 _DECODER = msgspec.msgpack.Decoder(dict[str, tuple[str, bytes]])
 
@@ -70,9 +73,9 @@ class StateCache:
         try:
             if self._room is None:
                 self._room = self._make_room()
-            if len(content) <= self._room:
+            if _disk_bytes(len(content)) <= self._room:
                 self._file(key).write_bytes(content)  # a write that is cut short counts as damage
-                self._room -= len(content)
+                self._room -= _disk_bytes(len(content))
         except OSError as error:
             _log.warning("cannot keep the frozen layers' results in %s, so training is slower: %s", self._folder, error)
             self._room = 0
@@ -83,14 +86,18 @@ class StateCache:
     def _make_room(self) -> float:
         """Shrink the cache to at most three quarters of its limit, and return the bytes that it may still take."""
         entries = {file: file.stat() for file in filesystem.private_directory(self._folder).iterdir()}
-        used = sum(each.st_size for each in entries.values())
+        used = sum(_disk_bytes(each.st_size) for each in entries.values())
         limit = min(self._max_bytes, _FREE_SHARE * (used + shutil.disk_usage(self._folder).free))
         for file in sorted(entries, key=lambda each: entries[each].st_mtime):
             if used <= 0.75 * limit:
                 break
-            file.unlink(missing_ok=True)
-            used -= entries[file].st_size
+            filesystem.remove(file)
+            used -= _disk_bytes(entries[file].st_size)
         return limit - used
+
+
+def _disk_bytes(size: int) -> int:
+    return math.ceil(size / _BLOCK_BYTES) * _BLOCK_BYTES
 
 
 def _pack(values: Array) -> tuple[str, bytes]:
@@ -109,6 +116,19 @@ class CachingExecutor(Executor):
         self._weight_digests: dict[str, bytes] = {}
 
     def accumulate_each(self, runs: Sequence[GraphRun], spare_bytes: int) -> None:
+        group: list[GraphRun] = []
+        elements = 0
+        for run in runs:
+            found = self._split(run.graph)
+            size = sum(math.prod(view.shape) for view in found[0].frozen.outputs.values()) if found else 0
+            if elements + size > _GROUP_ELEMENTS:
+                self._accumulate_group(group, spare_bytes)
+                group, elements = [], 0
+            group.append(run)
+            elements += size
+        self._accumulate_group(group, spare_bytes)
+
+    def _accumulate_group(self, runs: Sequence[GraphRun], spare_bytes: int) -> None:
         missing: dict[bytes, GraphRun] = {}
         rests = []
         for graph, inputs, totals in runs:

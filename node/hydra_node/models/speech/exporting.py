@@ -46,6 +46,10 @@ class DecodingSettings(msgspec.Struct, frozen=True, kw_only=True):
     weight: Annotated[float, msgspec.Meta(ge=0, le=4)] = 0.45
     bonus: Annotated[float, msgspec.Meta(ge=-8, le=8)] = 1.0
 
+    def __post_init__(self) -> None:
+        if len(self.clip_lengths) != 2:
+            raise ValueError("clip_lengths must have usual_seconds and longest_seconds")
+
     def save(self, folder: Path) -> None:
         """Write these settings into an export's folder."""
         (folder / DECODING_FILE).write_bytes(msgspec.json.format(msgspec.json.encode(self)))
@@ -122,7 +126,7 @@ def _encoder_weights(tensors: Mapping[str, Frozen]) -> dict[str, Array]:
         layer = name.removesuffix(".weight")
         if f"{layer}.lora_A" in tensors:
             up, down = widen(tensors[f"{layer}.lora_B"]), widen(tensors[f"{layer}.lora_A"])
-            if (len(up), down.shape[-1]) != values.shape:
+            if up.ndim != 2 or down.ndim != 2 or (len(up), down.shape[1]) != values.shape:
                 raise ValueError(f"the adapter of {name} has the wrong shape")
             values = values + up @ down
         weights[name] = values.astype(np.float16) if values.ndim > 1 else values

@@ -32,6 +32,20 @@ class Checkpoint:
             with safetensors.safe_open(path, "pt") as file:
                 self._places |= {name.removeprefix(_PREFIX): (path, name) for name in file.keys()}  # noqa: SIM118
 
+    def check_covers(self, config: Any) -> None:
+        """Require that the files hold every weight of a CTC model with this `config`. Raises UnsupportedModelError.
+
+        transformers would fill any others with random numbers, however many a stranger's config asks for.
+        """
+        stored = {}
+        for name, (path, stored_name) in self._places.items():
+            with safetensors.safe_open(path, "pt") as file:
+                stored[name] = tuple(file.get_slice(stored_name).get_shape())
+        is_plausible = config.num_hidden_layers + config.num_adapter_layers <= len(stored)
+        wanted = build_on_meta_device(transformers.Wav2Vec2BertForCTC, config).state_dict() if is_plausible else {}
+        if not wanted or any(stored.get(name.removeprefix(_PREFIX)) != each.shape for name, each in wanted.items()):
+            raise UnsupportedModelError("the model's weights do not fit its config", remedy="export the model again")
+
     def read(self, name: str) -> Tensor:
         """Return a tensor by its name in a bare encoder. Raises UnsupportedModelError if it is missing."""
         if name not in self._places:

@@ -5,7 +5,7 @@ count like sentences, and so do the pieces into which a long recording is cut.
 """
 
 import math
-import re
+import unicodedata
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 
@@ -72,15 +72,16 @@ def _contexts(counts: Counter[str]) -> tuple[float, Counter[str], dict[str, floa
 def without_sentences(texts: Iterable[str], held_out: Collection[str]) -> list[str]:
     """Cut each of the `held_out` sentences out of some `texts`, and return what remains around them.
 
-    A sentence is found even if it spans several of the texts, as in a book with lines of a fixed width, or if it has
-    other spaces there. In a script with spaces, it must begin and end with a word.
+    Only letters and their marks are compared. So a sentence is also found if it spans several of the texts, as in a book
+    with lines of a fixed width, or has other spaces, hyphens or capitals there, or a verse's number inside. In a script
+    with spaces, it must begin and end with a word.
     """
     joined = "\n".join(texts)
-    places = [found.start() for found in re.finditer(r"\S", joined)]
-    compact = "".join(joined.split())
+    folded = {each: _compared(each) for each in set(joined).union(*held_out)}
+    places = [place for place, each in enumerate(joined) if folded[each]]
+    compact = "".join(map(folded.__getitem__, joined))
     kept = list(joined)
-    for sentence in filter(None, held_out):
-        wanted = sentence.replace(" ", "")
+    for wanted in filter(None, ("".join(map(folded.__getitem__, each)) for each in held_out)):
         start = compact.find(wanted)
         while start >= 0:
             first, last = places[start], places[start + len(wanted) - 1]
@@ -90,7 +91,12 @@ def without_sentences(texts: Iterable[str], held_out: Collection[str]) -> list[s
     return [line.strip() for line in "".join(kept).split("\n") if line.strip()]
 
 
+def _compared(character: str) -> str:
+    """Return a letter or a mark in lower case, as one character, and any other character as nothing."""
+    return character.lower()[0] if unicodedata.category(character)[0] in "LM" and character != "ʼ" else ""
+
+
 def _joins(text: str, place: int) -> bool:
     """Return whether `place` lies inside a word, in a script that parts its words by spaces."""
     pair = text[max(0, place - 1) : place + 1]
-    return 0 < place < len(text) and not any(each.isspace() or is_unspaced(each) for each in pair)
+    return 0 < place < len(text) and all(_compared(each) and not is_unspaced(each) for each in pair)

@@ -65,7 +65,8 @@ def spell_texts(
     foreign = re.compile(f"[^{re.escape(letters)}]")
     kept: list[str] = []
     for name, text in texts.items():
-        lines = without_sentences(map(spelling.spell, text.splitlines()), unseen)
+        cased = text if any(map(str.islower, letters)) or not spelling.uses_capitals else text.upper()
+        lines = without_sentences(map(spelling.spell, cased.splitlines()), unseen)
         parts = [part for line in lines for part in _known_parts(line, foreign)]
         total, usable = (sum(len(each) - each.count(" ") for each in group) for group in (lines, parts))
         note(f"{name}: {usable:,} letters of written text; the model's n-grams will reveal them")

@@ -50,6 +50,8 @@ def test_the_search_agrees_with_a_sum_over_all_paths(seed):
         (["she said the sky is blue and left"], "the sky is blue", ["she said", "and left"]),
         (["so the sky", "is blue today"], "the sky is blue", ["so", "today"]),
         (["the skyis blue"], "the sky is blue", []),
+        (["a well known dog’s bowl"], "a well-known dog's bowl", []),
+        (["he came 12 and\u200c left¹"], "HE CAME AND LEFT", ["¹"]),
         (["another one"], "other", ["another one"]),
         (["他说天很蓝然后走了"], "天很蓝", ["他说", "然后走了"]),
     ],
@@ -74,3 +76,16 @@ def test_a_text_is_read_however_an_editor_has_saved_it(tmp_path, encoding, monke
     monkeypatch.setattr(written_texts, "MAX_CHARACTERS", 5)
     with pytest.raises(HydraError, match="more than 5 characters"):
         written_texts.read_texts(sources, ReadOptions(), print)
+
+
+@pytest.mark.parametrize("case", [str.lower, str.upper])
+def test_a_book_keeps_its_words_whatever_its_case_apostrophes_and_dashes(case):
+    trained = [case("ban's nab")]
+    lines = written_texts.spell_texts({"book": "Nab’s ban—ban."}, case(" 'abns"), trained, [], print)
+    assert lines == (case("nab's ban ban"),)
+
+
+@pytest.mark.parametrize("line", ["1e9\ta", "nan\ta", "-1\ta\t-1e9", "-1\t" + "a " * 5000])
+def test_a_strangers_impossible_ngram_is_refused(line):
+    with pytest.raises(ValueError, match="impossible line"):
+        Ngrams([line])

@@ -15,7 +15,7 @@ TAB = Computer("Eve", True, ComputerState.READY, "", 4)
 
 
 def speech_plan(clips: int) -> Plan:
-    """Plan five passes over so many clips, of which one core computes two a second."""
+    """Plan five passes over so many clips, of which one core computes one in two seconds."""
     spec = TrainingSpec.make(
         dataset="d",
         program="p",
@@ -29,7 +29,7 @@ def speech_plan(clips: int) -> Plan:
         codec="int8",
         audit_rate=0.05,
     )
-    figures = {"train_samples": clips, "validation_samples": 1, "micro_batch": 1, "samples_per_s": 2.0}
+    figures = {"train_samples": clips, "validation_samples": 1, "micro_batch": 1, "samples_per_s": 0.5}
     variants = [
         Variant(model="small", relative_cost=0.1, gigabytes=2, fits_tabs=True),
         Variant(is_quick=True, relative_cost=0.6, frozen_share=0.97, relative_passes=2, gigabytes=4),
@@ -40,7 +40,7 @@ def speech_plan(clips: int) -> Plan:
 
 
 def test_a_night_buys_as_many_passes_of_the_default_job_as_the_ready_computers_can_finish() -> None:
-    plan = speech_plan(32_000)
+    plan = speech_plan(8000)
     quick, overnight = quick_and_overnight(plan, [LAPTOP, PAUSED, TAB])
     assert (quick.model, quick.quick, quick.epochs, quick.passes, quick.computers) == ("auto", True, None, 10, 1)
     assert (overnight.model, overnight.quick) == ("auto", False) and 2 <= overnight.passes < 10
@@ -55,6 +55,6 @@ def test_tabs_get_no_model_that_may_not_fit_into_them() -> None:
 
 
 def test_a_job_makes_a_whole_pass_however_long_that_takes() -> None:
-    for choice in quick_and_overnight(speech_plan(160_000), []):
+    for choice in quick_and_overnight(speech_plan(40_000), []):
         assert (choice.model, choice.quick, choice.passes, choice.computers) == ("auto", True, 1, 0)
         assert choice.seconds > 0.6 * 80_000

@@ -10,7 +10,7 @@ ADA, BOLA = RowOrigin("net", 1), RowOrigin("net", 2)
 
 
 def test_only_what_nobody_else_has_said_is_forgotten(tmp_path):
-    DecodingSettings(letters=" abc", clip_lengths={}, weight=0.8).save(tmp_path)
+    DecodingSettings(letters=" abc", clip_lengths={"usual_seconds": 1, "longest_seconds": 2}, weight=0.8).save(tmp_path)
     texts = KeptTexts(Lineage.of((), [ADA, ADA, BOLA]), ["ccc", "ab", "ab"], ())
     write_ngrams(tmp_path, texts.transcripts, None)
     save_record(tmp_path / TEXTS_FILE, texts)

@@ -142,7 +142,7 @@ def with_written_texts(
     transcripts = [row[column.name] or "" for row in data]
     trained = [transcripts[row] for row in draft.split.training]
     lines = spell_texts(written.texts, kind.recipe.ctc.letters, trained, [*transcripts, *written.tested], note)
-    digest = hashlib.sha256(msgspec.msgpack.encode(list(written.texts.values()))).hexdigest()
+    digest = hashlib.sha256(msgspec.msgpack.encode(lines)).hexdigest()
     return msgspec.structs.replace(validation, written=lines, written_digest=digest)
 
 

@@ -26,7 +26,9 @@ from hydra_node.models.exported.ctc_decoding import features_of
 from hydra_node.models.exported.prediction_code import describe_usage
 from hydra_node.models.memory_plan import candidate_plans
 from hydra_node.models.saving import read_recipe
+from hydra_node.models.speech.exporting import save_recognizer
 from hydra_node.models.speech.network import FEATURE_LEVELS
+from hydra_node.models.speech.recognizers import load_ctc
 from hydra_node.roles.sponsor.jobs.planning import drafting
 from tests.support.recordings import recording, sing
 from tests.support.training.pretrained import save_model
@@ -185,3 +187,24 @@ def test_a_graph_that_recomputes_its_activations_still_runs_its_frozen_layers_on
     fastest, *_, smallest = candidate_plans(program.graphs, frozen)
     usual, lean = (split_graph(pair.gradient, frozen) for plan in (fastest, smallest) for pair in plan.graphs.values())
     assert lean.frozen.operations == usual.frozen.operations and lean.rest.operations > usual.rest.operations
+
+
+def test_a_strangers_job_or_folder_gets_no_more_than_its_files_hold(workshop, base):
+    program = workshop.compile(workshop.draft(base, rows_of(workshop, sentences(2)), validation_split=0))
+    frozen, [(gradient, _)] = program.read_frozen(), program.graphs.values()
+    assert split_graph(gradient, frozen) and not split_graph(gradient, {*frozen, "frozen-state/0"})
+
+    tensors = {name.removeprefix("state/"): each for name, each in frozen.items() if name.startswith("state/")}
+    tensors |= program.unflatten(program.read_parameters())
+    layout, out = read_recipe(program).ctc, workshop.save()
+    adapter = next(name for name in tensors if name.endswith("lora_A"))
+    with pytest.raises(HydraError, match="wrong shape"):
+        save_recognizer(layout, tensors | {adapter: np.stack([tensors[adapter]] * 3)}, out)
+
+    save_recognizer(layout, tensors, out)
+    load_ctc(out)
+    config = json.loads((out / "config.json").read_bytes())
+    for change in ({"num_hidden_layers": 5}, {"intermediate_size": 10**7}, {"num_adapter_layers": 10**6}):
+        (out / "config.json").write_text(json.dumps(config | change))
+        with pytest.raises(HydraError, match="do not fit its config"):
+            load_ctc(out)
