@@ -112,8 +112,14 @@ BENCHMARKS = (
     Benchmark("speech", "the word error of new speakers after buying voices", datasets=(data.SPOKEN_DIGITS,)),
     Benchmark(
         "recognizer",
-        "a speech recognizer from one machine, against transformers and PEFT",
-        options=("--epochs", "2"),
+        "speech recognizers from one machine, against transformers and PEFT",
+        options=("--clips", "120", "--plain-steps", "4"),
+        datasets=(data.READ_SENTENCES,),
+    ),
+    Benchmark(
+        "transcribe",
+        "drafting a long recording, against transformers' pipeline",
+        options=("--minutes", "10"),
         datasets=(data.READ_SENTENCES,),
     ),
     Benchmark("story", "a group's recognizer, from its phones to its export", datasets=(data.READ_SENTENCES,)),

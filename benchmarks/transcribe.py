@@ -1,10 +1,12 @@
 """Transcribing a long recording with `hydra-node transcribe`, beside transformers' pipeline on the same export.
 
-    python -m benchmarks.transcribe ARCHIVE --model MODEL [--minutes N] [--contenders hydra pipeline] [--json OUT]
+    python -m benchmarks.transcribe ARCHIVE [--model MODEL] [--minutes N] [--contenders hydra pipeline] [--json OUT]
 
-ARCHIVE is as for `benchmarks.recognizer`, and MODEL is an export with a CTC output. The clips of `test` are joined into
-one recording, again and again if they are too few. Pauses last from 0.3 to 3 seconds, the loudness changes by up to
-20 dB from one clip to the next, and noise lies 15 dB below the quietest speech.
+ARCHIVE is as for `benchmarks.recognizer`, and MODEL is an export with a CTC output. Without one, a quick job is first
+trained on 120 clips.
+
+The clips of `test` are joined into one recording, again and again if they are too few. Pauses last from 0.3 to 3
+seconds, the loudness changes by up to 20 dB from one clip to the next, and noise lies 15 dB below the quietest speech.
 
 - `hydra` is the command, with one thread.
 - `pipeline` cuts the recording into overlapping chunks of 10 s, and asks for the times of words, with one thread.
@@ -31,6 +33,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from benchmarks.recognizer import run_job
 from benchmarks.support import result
 from harness import recognizers
 from harness.error_rates import character_error
@@ -39,6 +42,7 @@ from hydra_node.models.exported.recognizer import RATE, read_sound
 MODE = result.Mode.LOCAL
 CONTENDERS = ("hydra", "pipeline", "clips")
 _LOUDEST, _RANGE_DECIBELS, _NOISE_DECIBELS, _SPEECH_DECIBELS = 0.05, 20, 15, 25
+_TRAINING_CLIPS = 120
 _PIPELINE = """
 import json, sys, transformers
 from hydra_node.models.exported.recognizer import read_sound
@@ -128,15 +132,20 @@ def score(case: str, contender: str, truth: list[Span], found: list[Span]) -> It
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("archive", type=Path, metavar="ARCHIVE")
-    parser.add_argument("--model", type=Path, required=True, help="an exported folder")
+    parser.add_argument("--model", type=Path, help="an exported folder")
     parser.add_argument("--minutes", type=float, default=60, help="the length of the recording")
     parser.add_argument("--contenders", nargs="+", choices=CONTENDERS, default=CONTENDERS)
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
     MODE.announce()
-    case, model, rows = options.archive.name, options.model.absolute(), []
+    case, rows = options.archive.name, []
     with tempfile.TemporaryDirectory() as scratch:
-        test = recognizers.list_recordings(recognizers.unpack(options.archive, Path(scratch, "data")) / "test")
+        data = recognizers.unpack(options.archive, Path(scratch, "data"))
+        model = (options.model or Path(scratch, "model")).absolute()
+        if not options.model:
+            recognizers.keep_first(data / "train", _TRAINING_CLIPS)
+            run_job(["--data", data / "train", "--quick"], model)
+        test = recognizers.list_recordings(data / "test")
         truth = join_clips(test, options.minutes, Path(scratch, "long.wav"))
         for contender in options.contenders:
             if contender == "clips":

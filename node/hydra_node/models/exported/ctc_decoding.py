@@ -64,7 +64,7 @@ class Ngrams:
             if len(fields) > 1 and fields[1] not in ("<s>", "</s>", "<unk>"):
                 ngram = fields[1].replace(" ", "").replace(SPACE, " ")
                 probability, backoff = float(fields[0]), float(fields[2]) if len(fields) > 2 else 0.0
-                if not (-20 <= probability <= 0 and -6 <= backoff <= 6 and len(ngram) < 10):
+                if not (-20 <= probability <= 0 and -9 <= backoff <= 6 and len(ngram) < 10):
                     raise ValueError(f"{NGRAMS_FILE} has an impossible line for {ngram[:20]!r}")
                 self.entries[ngram] = probability, backoff
         self.order = max(map(len, self.entries), default=1)

@@ -168,7 +168,7 @@ def read_config(folder: Path) -> Any:
     )
     if config.model_type not in SPEECH_TYPES and any(type(config) in models for models in speech_models):
         raise UnsupportedModelError(
-            f"{config.model_type} is an audio model other than w2v-BERT and Whisper, which Hydra does not support",
+            f"{config.model_type} is a speech model other than w2v-BERT and Whisper, which Hydra does not support",
             expected=f"a model for {SUPPORTED_TASKS}",
             remedy=ANOTHER_MODEL,
         )

@@ -72,9 +72,9 @@ def _contexts(counts: Counter[str]) -> tuple[float, Counter[str], dict[str, floa
 def without_sentences(texts: Iterable[str], held_out: Collection[str]) -> list[str]:
     """Cut each of the `held_out` sentences out of some `texts`, and return what remains around them.
 
-    Only letters and their marks are compared. So a sentence is also found if it spans several of the texts, as in a book
-    with lines of a fixed width, or has other spaces, hyphens or capitals there, or a verse's number inside. In a script
-    with spaces, it must begin and end with a word.
+    Only letters and their marks are compared. So a sentence is also found if it spans several of the texts, as in a
+    book with lines of a fixed width, or has other spaces, hyphens or capitals there, or a verse's number inside. In a
+    script with spaces, it must begin and end with a word.
     """
     joined = "\n".join(texts)
     folded = {each: _compared(each) for each in set(joined).union(*held_out)}

@@ -45,7 +45,7 @@ KINDS = {
 def test_the_published_files_give_the_same_comparison_as_the_sponsors_rows(ipfs, tmp_path, monkeypatch, kind) -> None:
     architecture, write = KINDS[kind]
     for name in ("TEXT_MODEL", "PHOTO_MODEL", "CHAT_MODEL") if architecture else ():
-        monkeypatch.setattr(f"hydra_node.roles.sponsor.jobs.planning.plan.{name}", str(tmp_path / architecture))
+        monkeypatch.setattr(f"hydra_node.roles.sponsor.jobs.planning.drafting.{name}", str(tmp_path / architecture))
     if architecture:
         save_model(architecture, tmp_path / architecture)
     data = write(tmp_path)
