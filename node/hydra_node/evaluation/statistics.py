@@ -90,6 +90,14 @@ def compare(
     # model that wins every changed row is only as unlikely as so many tosses of a coin that all fall alike.
     p_value = max(p_value, min(1.0, 2 * 0.5**changed))
     difference = score.value - before.value
+    if metric is Metric.CHARACTER_ERROR and any(each.total > each.size > 0 for each in (*predictions, *reference)):
+        # One transcript that repeats itself has so many errors that their variance hides any difference. So a second
+        # test counts no transcript as worse than wholly wrong. Its p-value is doubled, since it is a second chance.
+        capped = ([row._replace(total=min(row.total, row.size)) for row in each] for each in (predictions, reference))
+        second = compare(metric, *capped, variance_factor=variance_factor)
+        if second.difference * difference > 0 and 2 * second.p_value < p_value:
+            p_value = 2 * second.p_value
+            margin = margin if margin is not None and margin < abs(difference) else None
     return Change(before, difference, margin, p_value, _verdict(metric, difference, p_value))
 
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.datasets import audio
 from hydra_node.datasets.annotations import drafts
+from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Listener, Note, Notice, Topic
@@ -71,9 +72,9 @@ def transcribe_archive(request: TranscriptionRequest, model: Callable[[], Path],
     """
     sources = find_sources(request.paths, request.out, request.form, request.tiers, lambda text: report(Note(text)))
     pending = [each for each in sources if not each.target.exists()]
-    if len(pending) < len(sources):
-        kept = pluralize(len(sources) - len(pending), "transcript")
-        report(Note(f"keeping {kept} that {request.out} has already; to draft one anew, move it away"))
+    if kept := [each.target.name for each in sources if each.target.exists()]:
+        advice = "to write those anew, move them away, or name another --out"
+        report(Note(f"skipping what {request.out} has already: {abbreviate(kept)}; {advice}"))
     failures = []
     if pending:
         folder = model()
@@ -205,8 +206,10 @@ def _save(request: TranscriptionRequest, transcript: _Transcript, report: Listen
         }
         moved = None if request.is_download else (source.original.parent, source.target.parent)
         content = transcript.document.filled(texts, moved)
-        gaps = sum(map(len, transcript.document.gaps.values()))
-        summary = f"filled {sum(map(bool, texts.values())):,} of {pluralize(gaps, 'empty segment')}"
+        gaps = [(tier, gap) for tier, found in transcript.document.gaps.items() for gap in found]
+        mute = [_clock(gap.start) for tier, gap in gaps if not texts.get((tier, gap.name))]
+        summary = f"filled {len(gaps) - len(mute):,} of {pluralize(len(gaps), 'empty segment')}"
+        summary += f"; no speech was heard at {abbreviate(mute)}" if mute else ""
     else:
         spoken = [each for each in transcript.results["", ""] if each.text]
         content = formats.render(request.form, spoken, transcript.seconds, _media_link(request, source))

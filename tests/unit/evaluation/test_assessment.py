@@ -197,3 +197,10 @@ def test_a_plan_warns_of_a_baseline_that_cannot_be_beaten() -> None:
     for score, is_warned in ((perfect, True), (SCORE, False)):
         baseline = Baseline(method="trees", metric=Metric.ACCURACY, score=score, held_out=score)
         assert ("may gain nothing" in warn_of_strong_baseline(baseline, is_paid=False)) is is_warned
+
+
+def test_a_rival_that_repeats_itself_once_does_not_hide_that_it_is_far_worse():
+    trained = [Prediction(7 + row % 5, 80) for row in range(16)]
+    looping = [Prediction(3000, 80), *(Prediction(55 + row % 7, 80) for row in range(15))]
+    assert statistics.compare(Metric.CHARACTER_ERROR, trained, looping).p_value < 0.001
+    assert statistics.compare(Metric.CHARACTER_ERROR, trained, [looping[0], *trained[1:]]).p_value > 0.05

@@ -15,7 +15,7 @@ from typing import Any
 
 import numpy as np
 
-from hydra_node.models.exported.recognizer import FRAME, RATE, find_speech, split_at_pauses
+from hydra_node.models.exported.recognizer import FRAME, RATE, find_speech, moving_mean, split_at_pauses
 
 MIN_FRAMES = 40  # of 20 ms. The layers above the encoder give fewer frames than they get, so a short clip is padded
 SPACE = "\u2581"  # stands for the space in vocab.json and ngrams.arpa
@@ -30,6 +30,14 @@ def is_steady(sound: Any) -> bool:
     bands = (np.abs(np.fft.rfft(windows))[:, :128] ** 2).reshape(len(windows), 8, 16).sum(axis=2)
     smoothed = np.lib.stride_tricks.sliding_window_view(bands, 4, axis=0).mean(axis=2)
     return bool((smoothed.max(axis=0) <= 4 * np.percentile(smoothed, 20, axis=0)).all())
+
+
+def is_voiced(sound: Any) -> bool:
+    """Return whether a sound has the pitch of a voice, from 70 to 400 Hz, for at least 30 ms."""
+    windows = np.lib.stride_tricks.sliding_window_view(np.pad(np.diff(sound), 320), 640)[::FRAME] * np.hanning(640)
+    power = np.abs(np.fft.rfft(windows, 1024))[:, :128] ** 1.4  # up to 2 kHz, and flattened so that no formant rings
+    correlation = np.fft.irfft(power, 1024)
+    return bool((moving_mean(correlation[:, 40:230].max(axis=1) > 0.35 * correlation[:, 0], 3) > 0.9).any())
 
 
 def without_pauses(sound: Any) -> slice:
@@ -136,6 +144,8 @@ class Recognizer:
     def hear(self, piece: Any) -> Any:
         """Return the probabilities (frames, letters) for a piece of sound that is no longer than a training clip."""
         logits = self.network(features_of(piece, self.extractor)[None])[0]
+        if np.count_nonzero(logits.argmax(axis=1) > 1) < 3 and not is_voiced(piece):
+            logits[:, 1:] = -np.inf  # a model that has heard only speech writes a letter or two for a knock
         weights = np.exp(logits - logits.max(axis=1, keepdims=True))
         return weights / weights.sum(axis=1, keepdims=True)
 

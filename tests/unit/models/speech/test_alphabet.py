@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from hydra_node.datasets import audio
-from hydra_node.models.exported.ctc_decoding import is_steady
+from hydra_node.models.exported.ctc_decoding import is_steady, is_voiced
 from hydra_node.models.speech.alphabet import Spelling, frames_needed
 from tests.support.recordings import speak, tone
 
@@ -43,3 +43,10 @@ def test_silence_hum_and_noise_of_any_color_are_steady(seconds):
 def test_a_faint_voice_in_noise_is_not_steady():
     voice = audio.to_waveform(speak(0))
     assert not is_steady((voice + np.random.default_rng(0).normal(0, voice.std() / 2, len(voice))) / 1000)
+
+
+def test_a_voice_has_a_pitch_and_knocks_have_none():
+    random = np.random.default_rng(0)
+    knock = np.convolve(random.normal(0, 1, 6000) * np.exp(-np.arange(6000) / 900), np.hanning(30))
+    clicks = np.resize(np.r_[1.0, np.zeros(3000)], 16_000) + random.normal(0, 1e-3, 16_000)
+    assert is_voiced(audio.to_waveform(speak(0))) and not is_voiced(knock) and not is_voiced(clicks)
