@@ -6,6 +6,7 @@
 4. `formats` writes the drafts, and `elan_filling` instead puts them into the empty segments of a person's own file.
 """
 
+import math
 from collections.abc import Sequence
 from enum import StrEnum, auto
 from typing import NamedTuple
@@ -39,6 +40,6 @@ class Utterance(NamedTuple):
 
     @property
     def confidence(self) -> float | None:
-        """The model's mean probability for the letters, from 0 to 1, or None if the model gives none."""
+        """The geometric mean of the model's probability for each letter, or None if the model gives none."""
         letters = sum(len(word.text) for word in self.words)
-        return sum(word.confidence * len(word.text) for word in self.words) / letters if letters else None
+        return math.prod(word.confidence ** (len(word.text) / letters) for word in self.words) if letters else None

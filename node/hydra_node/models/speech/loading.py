@@ -32,20 +32,6 @@ class Checkpoint:
             with safetensors.safe_open(path, "pt") as file:
                 self._places |= {name.removeprefix(_PREFIX): (path, name) for name in file.keys()}  # noqa: SIM118
 
-    def check_covers(self, config: Any) -> None:
-        """Require that the files hold every weight of a CTC model with this `config`. Raises UnsupportedModelError.
-
-        transformers would fill any others with random numbers, however many a stranger's config asks for.
-        """
-        stored = {}
-        for name, (path, stored_name) in self._places.items():
-            with safetensors.safe_open(path, "pt") as file:
-                stored[name] = tuple(file.get_slice(stored_name).get_shape())
-        is_plausible = config.num_hidden_layers + config.num_adapter_layers <= len(stored)
-        wanted = build_on_meta_device(transformers.Wav2Vec2BertForCTC, config).state_dict() if is_plausible else {}
-        if not wanted or any(stored.get(name.removeprefix(_PREFIX)) != each.shape for name, each in wanted.items()):
-            raise UnsupportedModelError("the model's weights do not fit its config", remedy="export the model again")
-
     def read(self, name: str) -> Tensor:
         """Return a tensor by its name in a bare encoder. Raises UnsupportedModelError if it is missing."""
         if name not in self._places:
@@ -80,6 +66,24 @@ def load_encoder(folder: Path) -> Any:
         }
         encoder.load_state_dict(weights, assign=True)
     return encoder.requires_grad_(False)
+
+
+def load_export(folder: Path, dtype: torch.dtype) -> Any:
+    """Return the CTC model in an untrusted export, with weights of the given type. Raises UnsupportedModelError.
+
+    `from_pretrained` would hold the file and its converted copy at once, and would fill missing weights with random
+    numbers, however many a stranger's config asks for.
+    """
+    model = build_on_meta_device(transformers.Wav2Vec2BertForCTC, base_model.read_config(folder))
+    checkpoint = Checkpoint(folder)
+    weights = {}
+    for name, empty in model.state_dict().items():
+        stored = checkpoint.read(name.removeprefix(_PREFIX))
+        if stored.shape != empty.shape:
+            raise UnsupportedModelError(f"the model's {name} does not fit its config", remedy="export the model again")
+        weights[name] = stored.to(dtype, copy=True)
+    model.load_state_dict(weights, assign=True)
+    return model.eval()
 
 
 def earlier_settings(folder: Path) -> DecodingSettings | None:

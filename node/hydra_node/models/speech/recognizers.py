@@ -168,15 +168,13 @@ def load_ctc(folder: Path) -> Recognizer:
     from hydra_node.compute.pretrained import translate_library_errors
     from hydra_node.models.exported.ctc_decoding import load_network
     from hydra_node.models.huggingface import base_model
-    from hydra_node.models.speech.loading import Checkpoint, earlier_settings
+    from hydra_node.models.speech.loading import earlier_settings, load_export
 
     # This refuses what `--model` refuses, such as an adapter that imports a module, or a config that names a kernel.
     base_model.locate(str(folder), _ignore)
     earlier_settings(folder)
     with translate_library_errors(f"load the model in {folder}"):
-        config = base_model.read_config(folder)
-        Checkpoint(folder).check_covers(config)
-        return Recognizer(folder, load_network(folder, config=config))
+        return Recognizer(folder, load_network(folder, load_export))
 
 
 def save_free_model(name: str, recipe: TransformersRecipe, folder: Path) -> TransformersRecipe:
