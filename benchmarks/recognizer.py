@@ -20,10 +20,7 @@ passes over the training clips, and only the time of `plain`'s steps by its pass
 
 import argparse
 import json
-import os
 import re
-import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -33,7 +30,7 @@ from pathlib import Path
 import torch
 import transformers
 
-from benchmarks.support import plain_recognizer, result
+from benchmarks.support import plain_recognizer, process_cost, result
 from harness import recognizers
 from harness.error_rates import character_error, word_error
 from harness.recognizers import Recordings
@@ -56,14 +53,9 @@ FLAGS = {Contender.HYDRA: [], Contender.QUICK: ["--quick"], Contender.WHISPER: [
 
 def run_job(arguments: list, export: Path, **environment: str) -> dict[str, float]:
     """Run a local job in a new home, and return what it cost, by metric."""
-    command = [sys.executable, "-m", "hydra_node", "job", "create", "--local", *arguments, "--out", export]
+    command = ["-m", "hydra_node", "job", "create", "--local", *arguments, "--out", export]
     with tempfile.TemporaryDirectory() as home:
-        job = subprocess.Popen(command, stdout=sys.stderr, env=os.environ | environment | {"HYDRA_HOME": home})
-        _, status, usage = os.wait4(job.pid, 0)
-    if status:
-        sys.exit(f"the job for {export.name} has failed")
-    peak = usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-    return {"cpu_seconds": usage.ru_utime + usage.ru_stime, "peak_bytes": peak}
+        return process_cost.of_python(command, environment | {"HYDRA_HOME": home})
 
 
 def train_with_hydra(arguments: list, export: Path, clips: int) -> dict[str, float]:

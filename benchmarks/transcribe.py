@@ -22,9 +22,6 @@ import argparse
 import csv
 import itertools
 import json
-import os
-import subprocess
-import sys
 import tempfile
 import wave
 from collections.abc import Iterator
@@ -34,7 +31,7 @@ from typing import NamedTuple
 import numpy as np
 
 from benchmarks.recognizer import run_job
-from benchmarks.support import result
+from benchmarks.support import process_cost, result
 from harness import recognizers
 from harness.error_rates import character_error
 from hydra_node.models.exported.recognizer import RATE, read_sound
@@ -84,19 +81,14 @@ def join_clips(test: recognizers.Recordings, minutes: float, file: Path) -> list
     return spans
 
 
-def run(contender: str, model: Path, recording: Path) -> tuple[list[Span], float, int]:
+def run(contender: str, model: Path, recording: Path) -> tuple[list[Span], float, float]:
     """Transcribe a recording in a process of its own. Return the segments, the CPU seconds and the peak of memory."""
     out = recording.parent / contender
     arguments: list = ["-c", _PIPELINE, model, recording, out]
     if contender == "hydra":
         arguments = ["-m", "hydra_node", "transcribe", recording, "--model", model, "--out", out]
         arguments += ["--format", "csv", "--threads", "1"]
-    process = subprocess.Popen(
-        [sys.executable, *arguments], stdout=sys.stderr, env=os.environ | {"OMP_NUM_THREADS": "1"}
-    )
-    _, status, usage = os.wait4(process.pid, 0)
-    if status:
-        sys.exit(f"{contender} has failed")
+    cost = process_cost.of_python(arguments, {"OMP_NUM_THREADS": "1"})
     if contender == "hydra":
         rows = csv.DictReader((out / f"{recording.stem}.csv").read_text(encoding="utf-8-sig").splitlines())
         spans = [
@@ -104,7 +96,7 @@ def run(contender: str, model: Path, recording: Path) -> tuple[list[Span], float
         ]
     else:
         spans = [Span(*each) for each in json.loads(out.read_bytes())]
-    return spans, usage.ru_utime + usage.ru_stime, usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+    return spans, cost["cpu_seconds"], cost["peak_bytes"]
 
 
 def score(case: str, contender: str, truth: list[Span], found: list[Span]) -> Iterator[result.Row]:
