@@ -121,7 +121,7 @@ def train_alone(
     started = saved_at = reported_at = time.monotonic()
     losses = []
     first_pass = math.ceil(len(samples) / spec.global_batch)
-    measured_from = None
+    measured_from: Reading | None = None
     while True:
         try:
             if should_stop(model, state) or state.step == spec.steps:
@@ -143,7 +143,7 @@ def train_alone(
         reading = Reading(state.step, now, states.missed_seconds if states else 0)
         interval = min(PROGRESS_SECONDS + (now - started) / 10, CHECKPOINT_SECONDS)  # a long run needs fewer lines
         if is_last or taken == 1 or now >= reported_at + interval:
-            left = measured_from and seconds_left(measured_from, reading, first_pass, spec.steps)
+            left = seconds_left(measured_from, reading, first_pass, spec.steps) if measured_from else None
             report(_progress(spec, state.step, statistics.fmean(losses), left))
             reported_at = now
             losses.clear()
