@@ -111,7 +111,7 @@ def combine(
     selections = list(_select_new_rows(parts, columns))
     for part, is_new in zip(parts, selections, strict=True):
         report(_describe(part, sum(is_new), wanted))
-        if absent := sorted(gaps.keys() - {*part.kept_names, audio.RECORDING_COLUMN}):
+        if absent := sorted(gaps.keys() - {*part.kept_names, audio.RECORDING_COLUMN, audio.DRAFT_COLUMN}):
             report(f"{part.name}: its rows have no value for {abbreviate(absent)}")
     # Without their speakers, the recordings of two campaigns could no longer be tested on new voices.
     speaker_column = ""

@@ -302,7 +302,7 @@ def verify_job(session: Session, number: int, *, accuse: bool, threads: int | No
 
     kept = KeptCheckpoints.of_job(session.config.home, client, number)
     thread_count = threads or joblib.cpu_count()
-    leave_cluster = _connect_to_ray(ray) if ray else None
+    leave_cluster = connect_to_ray(ray) if ray else None
 
     async def replay(report: Listener) -> bool:
         job = JobVerification(WalletNode(session), client, number, report, kept, thread_count, leave_cluster, accuse)
@@ -311,7 +311,7 @@ def verify_job(session: Session, number: int, *, accuse: bool, threads: int | No
     return session.run(replay)
 
 
-def _connect_to_ray(address: str) -> Callable[[], None]:
+def connect_to_ray(address: str) -> Callable[[], None]:
     """Connect this process to the Ray cluster at an address, and return a blocking function that disconnects.
 
     A connection that already exists is used, and is never closed. Raises HydraError if the cluster cannot be reached.

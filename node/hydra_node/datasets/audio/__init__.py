@@ -42,6 +42,8 @@ _SPEAKER_COLUMNS = ("speaker", "speaker_id", "client_id")
 _PARTICIPANT_COLUMNS = ("participant", "participant_id")  # ELAN's name. In an experiment, it may also mean a listener.
 RECORDING_COLUMN = "source_recording"
 """The column that Hydra adds to parts of longer recordings. Its value is equal for the parts of one recording."""
+DRAFT_COLUMN = "accepted_draft"
+"""The column that is "yes" if a row's text is a model's draft, which a person has heard and left unchanged."""
 VOICE_WARNING = (
     "a voice identifies its speaker, even without a name, and can be imitated from recordings; "
     "publish only speakers who agree to that"
@@ -207,9 +209,9 @@ def speaker_columns(names: Iterable[str]) -> list[str]:
 
 
 def holdout_columns(names: Iterable[str]) -> list[str]:
-    """Return those of a source's column `names` by which clips are held out together: of speakers and recordings."""
+    """Return those of a source's column `names` that decide which clips are held out, such as that of speakers."""
     present = list(names)
-    return speaker_columns(present) + [RECORDING_COLUMN] * (RECORDING_COLUMN in present)
+    return speaker_columns(present) + [name for name in (RECORDING_COLUMN, DRAFT_COLUMN) if name in present]
 
 
 def from_bytes(data: bytes) -> Clip:

@@ -36,6 +36,8 @@ def describe_column(
         return f"  {column.name!r}: tells whose clips to hold out; the names stay on this computer"
     if column.name == audio.RECORDING_COLUMN:
         return f"  {column.name!r}: tells which parts come from one recording, without its name"
+    if column.name == audio.DRAFT_COLUMN:
+        return f"  {column.name!r}: tells which texts a model has drafted, so that none of those is held out"
     if column.role == "unused" and column.kind in ("category", "number"):
         return f"  {column.name!r}: group, {column.describe()}; published, but not used for training (see --drop)"
     if column.role == "unused":

@@ -89,7 +89,7 @@ class MediaFiles:
         self._report = report
         self._lookup = FileLookup(root, report)
         self._names = NameIndex(())
-        self._identify = cache(_identify)
+        self._identify = cache(identify_recording)
         self._latest: tuple[Path, audio.AudioFile] | None = None
         self._open_files = ExitStack()
 
@@ -103,6 +103,10 @@ class MediaFiles:
         self.listed.add(path)
         remedy = "correct the times, or check that the annotations belong to this recording"
         return self._recording(self._root / path, times, path.name, remedy)
+
+    def locate(self, path: Path) -> Path:
+        """Return where a file among `found` is on this machine."""
+        return self._root / path
 
     def include(self, found: Collection[Path]) -> None:
         """Note the photos or recordings that the source's folder has, by their paths within it."""
@@ -243,7 +247,7 @@ def _embedded_recordings(record: dict[str, Any]) -> dict[str, Recording]:
     return found
 
 
-def _identify(path: Path) -> str:
+def identify_recording(path: Path) -> str:
     """Return an ID of a recording that stays the same if the file is moved. It has no digits, which could be taken for
     a phone number.
     """

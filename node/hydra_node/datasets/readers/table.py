@@ -333,6 +333,7 @@ class Table:
             *doubtful,
             *self.options.skipped_values(),
             audio.RECORDING_COLUMN,
+            audio.DRAFT_COLUMN,
         }
         groups = [name for name, profile in self.profiles.items() if name not in ignored and profile.has_groups]
         if any(profile.kind == "audio" for profile in self.profiles.values()):
