@@ -1,13 +1,12 @@
 """Trainers in one process, with the shares, engine, codec, clipping and optimizer of a paid job, and no network."""
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 import numpy as np
 
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
-from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.sampler_state import count_positions
 from hydra_node.compute.data.samples import SampleSource
@@ -19,16 +18,17 @@ from hydra_node.compute.optim import optimizers
 
 
 def train(
-    model: FlatModel, samples: SampleSource, trainers: Sequence[int], slowdown: Callable[[], float] | None = None
+    model: FlatModel, samples: SampleSource, trainers: Sequence[int], state: TrainState | None = None
 ) -> Iterator[list[float]]:
     """Take all steps of a model's job on its training split. After each step, the model holds the new parameters.
+
+    Shares are equal, so the result is reproducible.
 
     Args:
         model: Holds the job's initial parameters.
         samples: The training split.
-        trainers: For each step, the number of equal machines that take part.
-        slowdown: Returns the factor by which a trainer's next contribution takes longer than its CPU time. With it, the
-            job's own batch policy reacts to the times. Without it, shares are equal, and the result is reproducible.
+        trainers: For each of the job's steps, the number of equal machines that take part.
+        state: A state from which to go on, and which is updated in place.
 
     Yields:
         The seconds that each trainer has computed in the step.
@@ -36,14 +36,13 @@ def train(
     program, spec = model.program, model.program.spec
     codec = CODECS[spec.codec]
     sampler = Sampler(spec.seed, len(samples))
-    policy = spec.shares if slowdown else "equal"
-    planner = SamplePlanner(policy, spec.global_batch, program.manifest.granularity, SampleCosts.of(program))
-    state = TrainState.start(spec, model)
-    reports: dict[str, Telemetry] = {}
-    waited: dict[str, float] = {}
-    for step, count in enumerate(trainers):
-        members = tuple(map(str, range(count)))
-        shares = planner.plan(state.sampler_state, members, reports)
+    costs = SampleCosts.of(program)
+    planner = SamplePlanner("equal", spec.global_batch, program.manifest.granularity, costs)
+    state = state or TrainState.start(spec, model)
+    model.load(state.parameters)
+    for step in range(state.step, len(trainers)):
+        members = tuple(map(str, range(trainers[step])))
+        shares = planner.plan(state.sampler_state, members, {})
         sent, counts, seconds = [], [], dict.fromkeys(members, 0.0)
         for member, ranges in shares.items():
             if ranges:
@@ -51,10 +50,7 @@ def train(
                 computed = contribution(model, samples.draw(sampler, ranges))
                 sent.append(quantize(computed.vector, codec, rounding_key(step, ranges)))
                 counts.append(count_positions(ranges))
-                seconds[member] = (time.thread_time() - started) * (slowdown() if slowdown else 1)
-            own = seconds[member]
-            reports[member] = Telemetry(planner.work(ranges), own, waited.get(member, 0.0), observed_seconds=own)
-        waited = {member: max(seconds.values()) - own for member, own in seconds.items()}
+                seconds[member] = time.thread_time() - started
 
         factors = vectors.clip_factors(list(map(optimizers.norm, sent)), counts, spec.clip, spec.max_grad_norm)
         total = np.empty_like(sent[0])

@@ -8,6 +8,8 @@ LPT schedules on uniform processors"): the costliest sample that is left goes to
 That rule alone is unfair. Trainers are paid for each sample, and a machine that is slightly faster than the others
 would get the longest clip of every step. So a worker that has had too few samples for its work counts as slower when a
 costly sample is given out.
+
+If some workers have cached a part of the work for some samples, `locality` then moves samples toward those workers.
 """
 
 from typing import NamedTuple
@@ -15,6 +17,7 @@ from typing import NamedTuple
 import numpy as np
 
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed
+from hydra_node.batching.locality import rebalance
 
 UNITS_PER_SAMPLE = 8
 """The units of work in a sample of average cost.
@@ -25,6 +28,7 @@ NOBODY = -1
 _DECAY = 0.98  # per step, of the work and the samples that are remembered
 _PRIOR_SAMPLES = 4  # so that a newcomer's first long clip does not count as lasting bad luck
 _FAIRNESS = 4  # a worker with a tenth too few samples counts as half again as slow
+_BARRED = 1e12  # units of work
 _LAST_RESORT = 1e30  # a finishing time that only the worker that has missed the sample exceeds
 
 
@@ -34,10 +38,17 @@ class StepSamples(NamedTuple):
     Attributes:
         units: The work for each sample, of shape (N,). An average sample has `UNITS_PER_SAMPLE`.
         missed_by: For each sample, the index of the worker that has already failed to deliver it, or NOBODY.
+        by_worker: The work that each sample is for each worker, of shape (N, workers), if it depends on their caches.
+            It is at least `units`, and can be given only for a single swarm.
     """
 
     units: FloatArray
     missed_by: IntArray
+    by_worker: FloatArray | None = None
+
+    def least_work(self) -> int:
+        """Return the units of work in the step if each sample goes to a worker for which it is cheapest."""
+        return round(float((self.units if self.by_worker is None else self.by_worker.min(axis=1)).sum()))
 
 
 class Packing(NamedTuple):
@@ -94,9 +105,15 @@ class Packer(WorkerIndexed):
                 finish[..., items.missed_by[sample]] = np.inf
             owners[..., sample] = finish.argmin(axis=-1)
             loads += units * (owners[..., sample, None] == workers)
+        if items.by_worker is not None:
+            is_barred = (items.missed_by[:, None] == workers) & (owners[:, None] != workers)
+            owners = rebalance(owners, np.where(is_barred, _BARRED, items.by_worker), capacity)
+            loads = np.bincount(owners, items.by_worker[np.arange(len(owners)), owners], len(workers))
         return Packing(owners, np.rint(loads).astype(np.int64), (owners[..., None] == workers).sum(axis=-2))
 
-    def record(self, packing: Packing) -> None:
+    def record(self, items: StepSamples, packing: Packing) -> None:
         """Remember each worker's work and number of samples in a step, so that later steps can even out their ratio."""
-        self._work = _DECAY * self._work + packing.loads / UNITS_PER_SAMPLE
+        # Not the loads, in which a sample would count as long because it was not cached.
+        work = items.units @ (packing.owners[..., None] == np.arange(self.shape[-1]))
+        self._work = _DECAY * self._work + np.rint(work) / UNITS_PER_SAMPLE
         self._samples = _DECAY * self._samples + packing.counts

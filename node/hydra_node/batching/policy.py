@@ -173,9 +173,9 @@ class BatchPolicy(WorkerIndexed, ABC):
 
         The policy then divides units of work, and `observe` expects the result's `loads` as the local batch sizes.
         """
-        shares, due = self._shares(GlobalBatch(round(items.units.sum())), present)
+        shares, due = self._shares(GlobalBatch(items.least_work()), present)
         packing = self.packer.pack(items, shares, due)
-        self.packer.record(packing)
+        self.packer.record(items, packing)
         self._record(packing.counts, packing.loads, due, present)
         return packing
 

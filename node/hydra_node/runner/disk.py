@@ -47,8 +47,12 @@ def usage(store: BlockStore) -> int:
 
     Blocking.
     """
-    size = store.used_bytes()
-    for file in (store.directory.parent / "training").rglob("*"):
+    return store.used_bytes() + _folder_bytes(store.directory.parent / "training")
+
+
+def _folder_bytes(folder: Path) -> int:
+    size = 0
+    for file in folder.rglob("*"):
         with contextlib.suppress(FileNotFoundError, PermissionError):  # a running job is deleting it
             size += file.stat().st_size if file.is_file() else 0
     return size
@@ -62,6 +66,24 @@ def trainer_quota(store: BlockStore) -> int:
     if store.quota is not None:
         return store.quota
     return (shutil.disk_usage(store.directory).free + usage(store)) // 2
+
+
+def cache_folder(training: Path, job_id: int) -> Path:
+    """Return the folder in which a trainer keeps the results of a job's frozen layers, across pauses and restarts."""
+    return training / f"job-{job_id}" / "cache"
+
+
+def room_for_cache(store: BlockStore, folder: Path, needed: int, inputs: StoredInputs) -> int:
+    """Return the bytes of the node's quota that a job's cache may take, beside all else that the job needs. Blocking.
+
+    Args:
+        store: The node's block store.
+        folder: The job's `cache_folder`.
+        needed: The bytes that the job needs without a cache, including all of its `inputs`.
+        inputs: The job's program and dataset.
+    """
+    stored = _folder_bytes(folder.parent) + inputs.nbytes - inputs.missing_bytes(store)
+    return max(0, trainer_quota(store) - (usage(store) - stored) - needed)
 
 
 def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:

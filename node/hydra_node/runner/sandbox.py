@@ -15,15 +15,16 @@ Example:
 
 import logging
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Self, TypeVar
+from pathlib import Path
+from typing import NamedTuple, Self, TypeVar
 
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
-from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine import profiler, state_cache
 from hydra_node.compute.engine.manifest import MicroBatch, ProgramLayout
 from hydra_node.compute.engine.model import Gradient, Model, spare_memory
 from hydra_node.compute.engine.precompile import compile_kernels
@@ -107,7 +108,7 @@ class ResourceBudget:
     speed: float
     reserve: float = field(default_factory=lambda: RESERVE_SECONDS)
     extra_seconds: float = 0.0
-    _used_buckets: set[int] = field(default_factory=set)
+    _used_buckets: set[tuple[int, bool]] = field(default_factory=set)
 
     @property
     def memory(self) -> int:
@@ -116,10 +117,11 @@ class ResourceBudget:
         copies = 1 if self.worker.device == CPU else 2  # a device's memory may be the machine's
         return MEMORY_TOLERANCE * (copies * counted + spare_memory(self.worker.threads))
 
-    def seconds(self, buckets: Sequence[int]) -> float:
+    def seconds(self, buckets: Sequence[int], *, is_whole: bool = True) -> float:
         """Return the most CPU seconds that one gradient may take, including the reserve.
 
-        `buckets` has the padded sample length of each of its micro-batches, which selects the graph that runs.
+        `buckets` has the padded sample length of each of its micro-batches, which selects the graph that runs. Unless
+        it `is_whole`, only the graph's frozen layers run.
         """
         manifest = self.summary.manifest
         is_on_cpu = self.worker.device == CPU
@@ -130,19 +132,31 @@ class ResourceBudget:
 
         # A graph's first run quantizes the frozen weights, and compiles.
         first_run = self.spec.frozen_bytes / _SLOWEST_LOADING + (_CHAIN_SECONDS if is_on_cpu else COMPILE_SECONDS)
-        return self.reserve + self.extra_seconds + running + first_run * len(set(buckets) - self._used_buckets)
+        first_runs = len({(bucket, is_whole) for bucket in buckets} - self._used_buckets)
+        return self.reserve + self.extra_seconds + running + first_run * first_runs
 
-    def charge(self, buckets: Sequence[int], spent: float) -> None:
+    def charge(self, buckets: Sequence[int], spent: float, *, is_whole: bool = True) -> None:
         """Record that a gradient took `spent` CPU seconds: an overrun shrinks `reserve`, and time saved refills it.
 
-        `buckets` has the padded sample length of each of the gradient's micro-batches, as for `seconds`.
+        `seconds` explains the other arguments.
         """
-        self.reserve = min(RESERVE_SECONDS, self.seconds(buckets) - spent)
-        self._used_buckets.update(buckets)
+        self.reserve = min(RESERVE_SECONDS, self.seconds(buckets, is_whole=is_whole) - spent)
+        self._used_buckets.update((bucket, is_whole) for bucket in buckets)
 
 
 class RunawayJobError(HydraError):
     """A training job takes far more CPU time or memory than its graphs should need, or crashes every sandbox."""
+
+
+class CacheGrant(NamedTuple):
+    """Where a job's sandbox keeps the results of the model's frozen layers, and how many bytes they may take.
+
+    Without a `folder`, they are lost with the sandbox. No folder may serve two jobs, since a job that has taken over
+    its sandbox could write false results, for which the trainer would be convicted in the other job.
+    """
+
+    folder: Path | None = None
+    max_bytes: int = state_cache.MAX_BYTES
 
 
 @dataclass
@@ -159,6 +173,7 @@ class _Job:
     spec: TrainingSpec
     input_bytes: int
     worker: WorkerOptions
+    cache: CacheGrant
     vectors: int = profiler.TRAINER_VECTORS
     has_overrun: bool = False
     is_on_fallback: bool = False
@@ -185,7 +200,9 @@ class JobSandbox:
         self._turn = threading.RLock()
         self._starting = threading.Lock()
 
-    def open(self, ipfs: IpfsClient, spec: TrainingSpec, worker: WorkerOptions) -> tuple[Model, SampleSource]:
+    def open(
+        self, ipfs: IpfsClient, spec: TrainingSpec, worker: WorkerOptions, cache: CacheGrant | None = None
+    ) -> tuple[Model, SampleSource]:
         """Load a job into the sandbox, and return a model and samples that forward their calls to it.
 
         A job that is already loaded with the same options is not loaded again.
@@ -194,6 +211,7 @@ class JobSandbox:
             ipfs: Holds the job's inputs, or fetches their blocks from peers when they are read.
             spec: The job's spec.
             worker: The device and the limits. The limit on memory covers this process too.
+            cache: Where to keep the frozen layers' results, unless the job is already loaded.
 
         Returns:
             A new model with the initial weights, and the training split. Using them may raise the same errors.
@@ -214,9 +232,9 @@ class JobSandbox:
                 # The limit of `pin_inputs`, for a dataset that is not pinned but fetched as the child reads it.
                 blocks = BlockService(ipfs, max_bytes=max_stored_bytes(size, roots=2))
                 blocks.allow(spec.program, spec.dataset)
-                self._job = _Job(blocks, spec, size, worker)
+                self._job = _Job(blocks, spec, size, worker, cache or CacheGrant())
             summary = self._retry(lambda _job, budget: budget.summary)
-        program = _SandboxedProgram(spec, summary.manifest, summary.operations, self)
+        program = _SandboxedProgram(spec, summary.manifest, summary, self)
         train, _ = LazySamples(summary.samples, self._read_samples).split(spec)
         return _SandboxedModel(program, program.read_parameters(), worker.threads), train
 
@@ -249,19 +267,20 @@ class JobSandbox:
 
         return self._retry(attempt)
 
-    def compute(self, call: partial[T], buckets: Sequence[int]) -> T:
+    def compute(self, call: partial[T], buckets: Sequence[int], *, is_whole: bool = True) -> T:
         """Run the gradient computation `call` in the sandbox within the job's CPU time budget, and return its result.
 
-        `buckets` has the padded sample length of each micro-batch, from which the allowed time follows.
+        `buckets` has the padded sample length of each micro-batch, from which the allowed time follows. Unless
+        it `is_whole`, the call runs only the frozen layers.
         """
 
         def attempt(job: _Job, budget: ResourceBudget) -> T:
             child = self._running_child()
             started = child.cpu_time.user
             # Charging the overdraft afterwards also catches calls that end between two checks of the limits.
-            seconds = max(1.0, budget.seconds(buckets))
+            seconds = max(1.0, budget.seconds(buckets, is_whole=is_whole))
             result = self._ask(call, _limits(job, budget)._replace(seconds=seconds))
-            budget.charge(buckets, child.cpu_time.user - started)
+            budget.charge(buckets, child.cpu_time.user - started, is_whole=is_whole)
             if budget.reserve < 0:
                 raise LimitExceededError(f"its gradients took over {TIME_TOLERANCE} times their counted CPU time")
             return result
@@ -344,7 +363,10 @@ class JobSandbox:
         if worker.device != CPU:
             limits = limits._replace(seconds=limits.seconds + COMPILE_SECONDS)
         spare_bytes = spare_memory(worker.threads, free_bytes)
-        self._ask(partial(sandboxed.load_weights, worker.device, worker.threads, worker.cpu_limit, spare_bytes), limits)
+        settings = (worker.device, worker.threads, worker.cpu_limit, spare_bytes)
+        self._ask(
+            partial(sandboxed.load_weights, *settings, (str(job.cache.folder or ""), job.cache.max_bytes)), limits
+        )
         return budget
 
     def _serve(self, query: bytes) -> bytes:
@@ -375,7 +397,8 @@ class JobSandbox:
             if self.is_closed:
                 raise CancelledError
             if self._child is None:
-                grant = SandboxGrant(self._reach, serve=self._serve, kernels=compile_kernels)
+                folder = self._job.cache.folder if self._job else None
+                grant = SandboxGrant(self._reach, folder, serve=self._serve, kernels=compile_kernels)
                 self._child = SandboxProcess.start(grant, sandboxed.__name__)
             return self._child
 
@@ -399,14 +422,17 @@ def _limits(job: _Job, budget: ResourceBudget | None = None, samples: int = 0) -
 
 @dataclass(frozen=True, slots=True)
 class _SandboxedProgram(ProgramLayout):
-    operations: Mapping[int, int]
+    summary: JobSummary
     sandbox: JobSandbox
 
     def read_parameters(self) -> Vector:
         return self.sandbox.read(partial(sandboxed.read_parameters))
 
     def gradient_operations(self, bucket: int) -> int:
-        return self.operations[bucket]
+        return self.summary.operations[bucket]
+
+    def frozen_share(self) -> float:
+        return self.summary.frozen_share if 0 < self.summary.frozen_share < 1 else 0.0  # the child is not trusted
 
 
 class _SandboxedModel(Model):
@@ -422,6 +448,11 @@ class _SandboxedModel(Model):
 
     def micro_gradient(self, batch: MicroBatch) -> Gradient:
         return self.program.sandbox.compute(partial(sandboxed.micro_gradient, self.parameters, batch), [batch.bucket])
+
+    def prepare(self, samples: Samples) -> None:
+        if self.program.frozen_share():
+            buckets = [bucket.length for bucket in self.program.buckets_of(samples)]
+            self.program.sandbox.compute(partial(sandboxed.prepare, self.parameters, samples), buckets, is_whole=False)
 
     def cpu_seconds(self) -> float:
         return super().cpu_seconds() + self.program.sandbox.cpu_seconds / self.threads

@@ -35,6 +35,7 @@ class JobSummary(NamedTuple):
     Attributes:
         manifest: The program's manifest.
         operations: The counted operations of one micro-batch's gradient, by the padded length of its samples.
+        frozen_share: See `ProgramLayout.frozen_share`.
         working_bytes: The memory needed to run the graphs; see `profiler.working_bytes`.
         samples: The number of rows in the dataset.
     """
@@ -43,6 +44,7 @@ class JobSummary(NamedTuple):
     operations: dict[int, int]
     working_bytes: int
     samples: int
+    frozen_share: float = 0.0
 
 
 @dataclass(init=False)
@@ -80,15 +82,18 @@ def open_job(spec: TrainingSpec) -> JobSummary:
     with report_disk_errors():
         _kept.samples = open_samples(ipfs, program)
     operations = {bucket: program.gradient_operations(bucket) for bucket in program.graphs}
-    return JobSummary(program.manifest, operations, profiler.working_bytes(program), len(_kept.samples))
+    working_bytes = profiler.working_bytes(program)
+    return JobSummary(program.manifest, operations, working_bytes, len(_kept.samples), program.frozen_share())
 
 
-def load_weights(device: str, threads: int, cpu_limit: float, spare_bytes: int) -> None:
+def load_weights(device: str, threads: int, cpu_limit: float, spare_bytes: int, cache: tuple[str, int]) -> None:
     """Inside the sandbox, load the open job's frozen weights onto `device`, and set the limits for computing gradients.
 
-    `WorkerOptions` and `FlatModel` explain the arguments.
+    `WorkerOptions` and `FlatModel` explain the first arguments. `cache` has the folder for the frozen layers' results,
+    or "" for the sandbox's own, and the bytes that they may take.
     """
-    states = StateCache(Path(tempfile.gettempdir(), STATES_FOLDER))  # the sandbox's own folder, which ends with it
+    folder, cache_bytes = cache
+    states = StateCache(Path(folder or tempfile.gettempdir(), STATES_FOLDER), cache_bytes)
     with report_disk_errors():
         _kept.executor = load_executor(_kept.program, device, threads, states)
     _kept.threads = threads
@@ -125,6 +130,11 @@ def gradient(parameters: Vector, samples: Samples) -> Gradient:
 def micro_gradient(parameters: Vector, batch: MicroBatch) -> Gradient:
     """Inside the sandbox, compute the gradient of the open job's model with these `parameters` on one micro-batch."""
     return _throttled_model(parameters).micro_gradient(batch)
+
+
+def prepare(parameters: Vector, samples: Samples) -> None:
+    """Inside the sandbox, run the frozen layers of the open job's model on `samples`, and keep their results."""
+    _throttled_model(parameters).prepare(samples)
 
 
 def _throttled_model(parameters: Vector) -> FlatModel:

@@ -262,6 +262,10 @@ class ProgramLayout(ABC):
     def gradient_operations(self, bucket: int) -> int:
         """Return the multiply-adds in the gradient of one micro-batch whose sequences have the length `bucket`."""
 
+    @abstractmethod
+    def frozen_share(self) -> float:
+        """Return the part of a gradient's operations that a cache of the frozen layers' results saves. It may be 0."""
+
     def shapes(self) -> dict[str, tuple[int, ...]]:
         """Return the shape of each trainable parameter, in the order of the flat vector."""
         return {parameter.name: parameter.shape for parameter in self.manifest.parameters}

@@ -101,6 +101,9 @@ class Model(ABC):
         `add_gradients` adds the shares up to exactly the bits that `gradient` gives for the whole batch.
         """
 
+    def prepare(self, samples: Samples) -> None:  # noqa: B027  most models have nothing to prepare
+        """Do now whatever part of a later `gradient` on these samples does not depend on the parameters, if any."""
+
     def vector(self) -> Vector:
         """Return a copy of the trainable parameters, as one flat float32 vector."""
         return self.parameters.copy()
@@ -186,6 +189,11 @@ class FlatModel(Model):
 
     def micro_gradient(self, batch: MicroBatch) -> Gradient:
         return self._accumulate([batch])
+
+    def prepare(self, samples: Samples) -> None:
+        if isinstance(self._executor, CachingExecutor):
+            for batch in self.program.micro_batches(samples):
+                self._executor.prepare(self.program.graphs[batch.bucket].gradient, batch.inputs)
 
     def inputs(self, batch: MicroBatch) -> dict[str, Array]:
         """Return the arrays that a graph needs for one micro-batch: its samples, and views of the trainable weights.

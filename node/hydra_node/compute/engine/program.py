@@ -27,6 +27,7 @@ from msgspec import ValidationError
 from hydra_node.compute.data.feeds import Feed, collate
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine import serialization
+from hydra_node.compute.engine.frozen_stage import split_graph
 from hydra_node.compute.engine.manifest import (
     FROZEN_PREFIX,
     MANIFEST_FILE,
@@ -115,6 +116,12 @@ class Program(ProgramLayout):
 
     def gradient_operations(self, bucket: int) -> int:
         return self.graphs[bucket].gradient.operations
+
+    def frozen_share(self) -> float:
+        buckets = self.manifest.buckets
+        graph = self.graphs[buckets[len(buckets) // 2].length].gradient
+        stages = split_graph(graph, self.manifest.encodings)
+        return 1 - stages.rest.operations / graph.operations if stages else 0.0
 
     def largest_shard_bytes(self) -> int:
         """Return the size of the largest file of weights. Each is read into memory as a whole."""

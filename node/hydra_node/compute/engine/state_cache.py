@@ -128,7 +128,16 @@ class CachingExecutor(Executor):
             elements += size
         self._accumulate_group(group, spare_bytes)
 
+    def prepare(self, graph: Graph, inputs: Mapping[str, Array]) -> None:
+        """Run the frozen layers of a `graph` for one sample, and keep their result, unless the cache has it."""
+        self._without_frozen_layers([GraphRun(graph, inputs, {})], spare_bytes=0)
+
     def _accumulate_group(self, runs: Sequence[GraphRun], spare_bytes: int) -> None:
+        self._inner.accumulate_each(self._without_frozen_layers(runs, spare_bytes), spare_bytes)
+        self.device = self._inner.device
+
+    def _without_frozen_layers(self, runs: Sequence[GraphRun], spare_bytes: int) -> list[GraphRun]:
+        """Return what remains of some `runs` once their frozen layers' results have been read, or computed and kept."""
         missing: dict[bytes, GraphRun] = {}
         rests = []
         for graph, inputs, totals in runs:
@@ -148,8 +157,7 @@ class CachingExecutor(Executor):
         self._cache.missed_seconds += time.monotonic() - started
         for key, run in missing.items():
             self._cache.put(key, run.totals)
-        self._inner.accumulate_each(rests, spare_bytes)
-        self.device = self._inner.device
+        return rests
 
     def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
         inputs = {name: stored_array(each) for name, each in arrays.items() if name not in self._frozen}

@@ -1,15 +1,17 @@
 """A trainer's work in each step of a paid job: it plans the step, computes its gradient, and applies the sum.
 
-The all-reduce calls `plan`, `contribute` and `apply` of a `TrainingWorkload` in turn.
+The all-reduce calls `plan`, `contribute` and `apply` of a `TrainingWorkload` in turn. Between the last two, while
+the gradients are exchanged, the trainer downloads the samples that it expects next, and runs their frozen layers.
 """
 
 import asyncio
+import logging
 import statistics
 import sys
 import threading
 import time
 from collections.abc import Callable, Mapping
-from concurrent.futures import CancelledError, ThreadPoolExecutor
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, Self, TypeVar
@@ -21,7 +23,7 @@ from hydra_node.allreduce.core.workload import CommittedStep, Contribution
 from hydra_node.allreduce.tensor.codec import quantize, rounding_key
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Sampler
-from hydra_node.compute.data.sampler_state import InvalidPlanError, count_positions
+from hydra_node.compute.data.sampler_state import InvalidPlanError, Range, count_positions
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.contribution import attachment, contribution
 from hydra_node.compute.engine.model import Gradient, Model
@@ -36,6 +38,7 @@ from hydra_node.errors import HydraError
 _MIN_MEASURED_SECONDS = 0.1 if sys.platform == "win32" else 0.0
 
 _T = TypeVar("_T")
+_log = logging.getLogger(__name__)
 
 
 class ComputeTiming(NamedTuple):
@@ -159,6 +162,14 @@ class TrainingWorkload:
         self._apply_seconds = self._overhead_seconds = self._fetch_seconds = 0.0
         self._state_lock = threading.Lock()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="training")
+        # A thread of its own, so that a step is applied at once, even while a slow machine prepares a long clip.
+        self._lookahead = ThreadPoolExecutor(1, thread_name_prefix="lookahead")
+        self._model_lock = threading.Lock()
+        self._next_step_began = threading.Event()
+        self._preparing: Future[None] | None = None
+        self._prepared: list[Range] = []  # since the last gradient
+        self._has_frozen_layers = program.frozen_share() > 0
+        self._fetches = False
 
     def __enter__(self) -> Self:
         self._thread.submit(self._warm_up)
@@ -167,6 +178,7 @@ class TrainingWorkload:
     def __exit__(self, *_: object) -> None:
         self.stop_computing()
         self._thread.shutdown(wait=True, cancel_futures=True)
+        self._lookahead.shutdown(wait=False, cancel_futures=True)  # its download needs the event loop
 
     def stop_computing(self) -> None:
         """Cancel the gradient that is being computed, after its current micro-batch, and all later gradients.
@@ -174,6 +186,7 @@ class TrainingWorkload:
         Committed steps can still be applied afterwards.
         """
         self._closed.set()
+        self._next_step_began.set()
 
     @property
     def constraints(self) -> SamplerPlanValidator:
@@ -191,6 +204,8 @@ class TrainingWorkload:
         The time is reported as overhead, so a slow download does not count as slow computation.
         """
         started = time.perf_counter()
+        self._fetches = True
+        self._next_step_began.set()
         # Not in the training thread: `__exit__` waits for that one, and blocks the event loop that downloads.
         await asyncio.to_thread(self._samples.draw, self._sampler, ranges)
         self._fetch_seconds = time.perf_counter() - started
@@ -211,12 +226,18 @@ class TrainingWorkload:
 
         started = time.perf_counter()
         count = count_positions(ranges)
+        self._next_step_began.set()
         computed, timing = await self._in_thread(partial(self._compute, ranges))
         if count:
             self._loss = computed.loss
             self._timing = timing
 
+        self._planner.note_prepared(self._me, tuple(self._prepared))
+        self._prepared.clear()
         telemetry = self._telemetry(ranges, time.perf_counter() - started)
+        expected = self._planner.foresee(sampler_state, self._me, ranges)
+        if expected and (self._has_frozen_layers or self._fetches) and step + 1 < self.spec.steps:
+            self._look_ahead(expected)
         return Contribution(computed.vector, count, telemetry, attachment(computed, self.swarm, step, self._me))
 
     def gradient(self, model: Model, samples: Samples, step: int) -> Gradient:
@@ -231,6 +252,33 @@ class TrainingWorkload:
             return contribution(model, samples)
         return contribution(model, samples, partial(remote, step, model))
 
+    def _look_ahead(self, ranges: Ranges) -> None:
+        """Begin to prepare the samples at `ranges`, which this trainer expects in the next step."""
+        if self._preparing is not None and self._preparing.done():
+            self._preparing.result()
+        self._next_step_began = threading.Event()
+        self._preparing = self._lookahead.submit(self._prepare, ranges, self._next_step_began)
+
+    def _prepare(self, ranges: Ranges, is_late: threading.Event) -> None:
+        """Download the samples at `ranges` and run their frozen layers, one by one, until it `is_late` for that."""
+        if is_late.is_set():
+            return
+        model = self._model
+        try:
+            samples = self._samples.draw(self._sampler, ranges)
+            positions = [position for part in ranges for position in range(*part)] if self._has_frozen_layers else []
+            for row, position in enumerate(positions):
+                with self._model_lock:
+                    if is_late.is_set():
+                        return
+                    pause = partial(self._pause, Throttle.start(self._options.cpu_limit, model.cpu_seconds))
+                    cancellation_check.set(pause)
+                    model.prepare(samples.take(np.array([row])))
+                    self._prepared.append((position, position + 1))
+                    pause(is_last=True)
+        except (HydraError, CancelledError) as error:  # whoever gets these samples meets the same error, and reports it
+            _log.debug("has stopped preparing the samples %s: %r", ranges[:4], error)
+
     def _telemetry(self, ranges: Ranges, spent: float) -> Telemetry:
         """Describe the contribution for `ranges`, which took `spent` seconds, so that the leader can size the next.
 
@@ -239,7 +287,7 @@ class TrainingWorkload:
         if not count_positions(ranges):
             return Telemetry(0, 0.0, overhead_seconds=self._apply_seconds + spent)
         overhead = min(self._overhead_seconds / self._options.cpu_limit, spent / 2)
-        work = self._planner.work(ranges)
+        work = self._planner.work(ranges, self._me)
         return Telemetry(work, spent - overhead, overhead_seconds=self._apply_seconds + self._fetch_seconds + overhead)
 
     async def apply(self, committed: CommittedStep) -> bytes:
@@ -257,6 +305,7 @@ class TrainingWorkload:
         digest = await self._in_thread(lambda: self._apply(committed))
         now = time.perf_counter()
         self._apply_seconds = now - started
+        self._planner.note_committed(committed.record.ranges, committed.record.contributors)
         if self._loss is not None and self._me not in committed.record.contributors:
             self.omitted += count_positions(committed.record.ranges.get(self._me, ()))
         self._observer(self._report(committed, digest, now - self._applied_at))
@@ -314,6 +363,10 @@ class TrainingWorkload:
         self._overhead_seconds = statistics.mean(times) if _MIN_MEASURED_SECONDS else min(times)
 
     def _compute(self, ranges: Ranges) -> tuple[Gradient, ComputeTiming]:
+        with self._model_lock:
+            return self._compute_alone(ranges)
+
+    def _compute_alone(self, ranges: Ranges) -> tuple[Gradient, ComputeTiming]:
         step = self.training.step
         model = self._model
         started = time.time()

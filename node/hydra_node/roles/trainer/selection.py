@@ -26,9 +26,10 @@ from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.enums import State
 from hydra_node.chain.events.rollbacks import ChainReplacedError
-from hydra_node.compute.data.samples import InvalidSamplesError
-from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.model import check_first_gradient
+from hydra_node.compute.data.samples import InvalidSamplesError, SampleSource
+from hydra_node.compute.engine import profiler, state_cache
+from hydra_node.compute.engine.model import Model, check_first_gradient
+from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.inputs import input_bytes
 from hydra_node.compute.spec import TrainingSpec, describe_model
 from hydra_node.datasets.errors import INVALID_DATA
@@ -52,7 +53,7 @@ from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, RETRY_SECONDS, TICK_
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.seat_search import FULL_JOB_PATIENCE, SeatSearch
 from hydra_node.runner import disk
-from hydra_node.runner.sandbox import JobSandbox, RunawayJobError
+from hydra_node.runner.sandbox import CacheGrant, JobSandbox, RunawayJobError
 from hydra_node.session.recovery import Recovery, is_disk_full, transient_cause
 from hydra_node.system import filesystem
 from hydra_node.system.allocator import release_freed_memory
@@ -334,6 +335,8 @@ class JobFinder:
                 return ChosenJob(job, await self.benchmark(job, sandbox, is_new=is_new), sandbox)
             except BaseException as error:
                 sandbox.close()
+                if is_new:
+                    filesystem.discard(disk.cache_folder(self.options.folder, job_id))
                 if not isinstance(error, JOB_FAULTS):
                     raise
                 fault = str(error)
@@ -404,9 +407,23 @@ class JobFinder:
     def _check_and_measure(self, job: StoredJob, sandbox: JobSandbox) -> float:
         """Check that this machine computes the right bits, since one wrong bit is slashed. Return its samples/s."""
         worker = self.options.worker
-        model, samples = sandbox.open(self.host.ipfs, job.spec, worker)  # which runs the self-test of the device
+        model, samples = open_in_sandbox(self.host, self.options.folder, job, worker, sandbox)  # with a self-test
         check_first_gradient(model, samples, job.spec.first_gradient)
         return profiler.measure_throughput(model, samples, worker.cpu_limit)
+
+
+def open_in_sandbox(
+    host: Host, training: Path, job: StoredJob, worker: WorkerOptions, sandbox: JobSandbox
+) -> tuple[Model, SampleSource]:
+    """Call `JobSandbox.open`, with a cache in the trainer's folder `training` that fits its disk quota. Blocking."""
+    spec = job.spec
+    cache = None
+    if spec.frozen:
+        folder = disk.cache_folder(training, job.job_id)
+        inputs = disk.StoredInputs.of(spec, input_bytes(host.ipfs, spec))
+        room = disk.room_for_cache(host.store, folder, trainer_disk_bytes(spec, inputs.nbytes), inputs)
+        cache = CacheGrant(folder, min(room, state_cache.MAX_BYTES))
+    return sandbox.open(host.ipfs, spec, worker, cache)
 
 
 def on_demand_bytes(ipfs: IpfsClient, spec: TrainingSpec) -> int:

@@ -44,7 +44,7 @@ from hydra_node.protocol.jobs.certified_head import LEAD_SEGMENTS, CertifiedHead
 from hydra_node.protocol.jobs.job_files import StoredJob, pin_inputs, swarm_id
 from hydra_node.roles.trainer.monitor import TICK_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
+from hydra_node.roles.trainer.selection import ChosenJob, JobFinder, open_in_sandbox
 from hydra_node.runner.journal import Journal, JournalStatus, PeerActivity, PeerJournals, protocol_name, serve_journal
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system.terminal import pluralize
@@ -208,7 +208,9 @@ class TrainingSession:
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(self.unload)
             self._folder.mkdir(parents=True, exist_ok=True)  # a download of the journal needs it before the first step
-            model, samples = await asyncio.to_thread(sandbox.open, self._host.ipfs, job.spec, worker)
+            model, samples = await asyncio.to_thread(
+                open_in_sandbox, self._host, self._options.folder, job, worker, sandbox
+            )
             if remote:
                 worker = replace(worker, remote=await stack.enter_async_context(remote.serving(job, sandbox)))
             self._loaded = await asyncio.to_thread(
