@@ -316,7 +316,7 @@ async def _checkpoints(attack: _Attack) -> None:
 @_case("Parquet shard: the most columns")
 async def _shards(attack: _Attack) -> None:
     wide = [Column(name, "number") for name in _NAMES[:10_000]]
-    data = parquet.encode(wide, [[0.0] * len(wide)])
+    data = parquet.encode(parquet.table_of_cells(wide, [[0.0] * len(wide)]))
     await attack.send(partial(asyncio.to_thread, parquet.ParquetShard, wide, data, 1), size=len(data))
 
 

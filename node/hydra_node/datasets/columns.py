@@ -3,13 +3,16 @@
 import math
 from collections.abc import Sequence
 from functools import cached_property
-from typing import Any, Literal, NotRequired, TypedDict, get_args
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NotRequired, TypedDict, get_args
 
 import msgspec
 
 from hydra_node.datasets.dates import DateOrder
 from hydra_node.datasets.errors import MalformedManifestError
 from hydra_node.datasets.spelling import spelling_key
+
+if TYPE_CHECKING:
+    from numpy.typing import NDArray
 
 MAX_COLUMNS = 10_000
 MAX_ROW_BYTES = 64 * 1024 * 1024
@@ -32,6 +35,25 @@ category: an index into `names`; array: a read-only ndarray; tokens: a read-only
 audio: a clip, which is a read-only 1-D int16 ndarray of up to 30 seconds at 16 kHz (see `audio`);
 words: `list[str]`; categories: a list of indices into `names`; tags: a list with such an index for each word.
 """
+
+
+class ColumnValues(NamedTuple):
+    """The values of one column in some rows. That of row `i` is `distinct[codes[i]]`, with a type as in a `Row`.
+
+    Numbers are an array of float64, in which NaN is a missing value. Other values are an array of objects.
+    """
+
+    distinct: "NDArray[Any]"
+    codes: "NDArray[Any]"
+
+    def take(self, rows: "NDArray[Any]") -> "ColumnValues":
+        """Return the values of some of the rows."""
+        return ColumnValues(self.distinct, self.codes[rows])
+
+    def to_list(self) -> list[Any]:
+        """Return the value of each row, or None if it is missing."""
+        values = self.distinct[self.codes].tolist()
+        return list(values) if self.distinct.dtype == object else [None if math.isnan(v) else v for v in values]
 
 
 class ToolCall(TypedDict):

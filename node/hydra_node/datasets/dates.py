@@ -31,6 +31,7 @@ LATEST = (datetime.max - _EPOCH) // _SECOND
 MAX_DEVIATIONS = 3
 _FIRST_SHORT_YEAR = 1950
 _MAX_SHORT_SPAN = 80 * YEAR  # beyond this, years of two digits probably lie on both sides of `_FIRST_SHORT_YEAR`
+_CACHED_DATES = 32_768  # the days of a lifetime
 _REWRITE = "write dates as 2024-12-31"
 
 
@@ -89,6 +90,9 @@ _WHOLE_MONTH = _layouts(
     r"{recent}[-/](?=\d\d){m}", r"{recent}[年년] ?{m}[月월]", r"(?=\d\d){m}[-/]{recent}", r"{month},?[-/ ]{recent}"
 )
 _INCOMPLETE = _layouts(r"{d}[-/ ]{month}{time}", r"{month}[-/ ]'?{d}{time}")
+_ALL = "|".join(each.pattern for each in _EVIDENT + _DAY_FIRST + _YEAR_FIRST + _WHOLE_MONTH + _INCOMPLETE)
+ANY_LAYOUT = "(?i)^(?:" + re.sub(r"\?P<\w+>|\(\?=[^)]*\)", "", _ALL) + ")$"
+"""A pattern without lookahead that each date or part of one matches, if it is in ASCII and has only single spaces."""
 _MAY_BE_DATE = re.compile(r"(?=\D*\d).{5,64}")
 _DOTTED = re.compile(r"\D*\d\d?\.")
 
@@ -115,7 +119,7 @@ def _read(layouts: list[re.Pattern[str]], text: str) -> int | None:
     return None
 
 
-@lru_cache(4096)
+@lru_cache(_CACHED_DATES)
 def date_readings(text: str) -> dict[DateOrder, int]:
     """Return the seconds that a text stands for, under each order of day and month in which the text is a date."""
     if not _MAY_BE_DATE.fullmatch(text):
@@ -153,12 +157,20 @@ class DateSums:
         self.count = self.total = self.squares = 0
         self.first, self.last = LATEST, EARLIEST
 
-    def add(self, seconds: int) -> None:
-        """Count one date."""
-        self.count += 1
-        self.total += seconds
-        self.squares += seconds**2
+    def add(self, seconds: int, times: int = 1) -> None:
+        """Count a date that occurs so many `times`."""
+        self.count += times
+        self.total += seconds * times
+        self.squares += seconds**2 * times
         self.first, self.last = min(self.first, seconds), max(self.last, seconds)
+
+    def add_all(self, seconds: NDArray[np.int64], times: NDArray[np.intp]) -> None:
+        """Count some dates, each of which occurs so many `times`."""
+        days, rest = np.divmod(seconds, DAY)  # the squares of the seconds would overflow
+        self.count += int(times.sum())
+        self.total += int(seconds @ times)
+        self.squares += DAY**2 * int(days**2 @ times) + 2 * DAY * int((days * rest) @ times) + int(rest**2 @ times)
+        self.first, self.last = int(seconds.min(initial=self.first)), int(seconds.max(initial=self.last))
 
     @property
     def span(self) -> int:
@@ -169,6 +181,12 @@ class DateSums:
     def deviation(self) -> float:
         """The standard deviation of the dates, in seconds."""
         return math.sqrt(self.count * self.squares - self.total**2) / self.count
+
+
+@lru_cache(_CACHED_DATES)
+def _other_readings(text: str) -> tuple[int | None, bool]:
+    """Return the seconds of a text if it may start with a year of two digits, and whether it names less than a day."""
+    return _read(_YEAR_FIRST, text), _read(_WHOLE_MONTH + _INCOMPLETE, text) is not None
 
 
 class DateTally:
@@ -186,21 +204,28 @@ class DateTally:
         self._year_first = DateSums()
         self._short_years = DateSums()
 
-    def add(self, text: str) -> None:
-        """Count one cell, which need not be a date."""
+    def add(self, text: str, times: int = 1) -> None:
+        """Count a cell that occurs so many `times`. It need not be a date."""
         if not _MAY_BE_DATE.fullmatch(text):
             return
         found = date_readings(text)
         for order, seconds in found.items():
-            self.sums[order].add(seconds)
+            self.sums[order].add(seconds, times)
         if found and not re.search(r"\d{4}", text):
-            self._short_years.add(min(found.values()))
-        if (year_first := _read(_YEAR_FIRST, text)) is not None:
-            self._year_first.add(year_first)
-        if _read(_WHOLE_MONTH + _INCOMPLETE, text) is not None:
-            self.fragments += 1
+            self._short_years.add(min(found.values()), times)
+        year_first, is_fragment = _other_readings(text)
+        if year_first is not None:
+            self._year_first.add(year_first, times)
+        if is_fragment:
+            self.fragments += times
         elif found or year_first is not None:
-            self.days += 1
+            self.days += times
+
+    def add_evident(self, seconds: NDArray[np.int64], times: NDArray[np.intp]) -> None:
+        """Count whole dates that have only one reading, given the `seconds` of each and how many `times` it occurs."""
+        for order in DateOrder:
+            self.sums[order].add_all(seconds, times)
+        self.days += int(times.sum())
 
     def order(self, known: DateOrder = DateOrder.EVIDENT) -> DateOrder:
         """Return the order of day and month that the cells prove, or else the one that is `known` from training.

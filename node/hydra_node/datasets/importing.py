@@ -126,5 +126,5 @@ def create(
         if keeps_terms:
             lineage = table.lineage_of(where for where, _ in table.rows(columns))
             license_name = lineage.license_name
-        rows = (row for _, row in table.rows(columns))
-        return sharded.write(ipfs, tuple(columns.values()), rows, license_name=license_name, lineage=lineage)
+        stored = tuple(columns.values())
+        return sharded.write_batches(ipfs, stored, table.batches(columns), license_name=license_name, lineage=lineage)

@@ -7,16 +7,18 @@ other lists JSON. Without nesting or dictionaries, the page headers bound the de
 import io
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
+from numpy.typing import NDArray
 
 from hydra_node.datasets import audio
-from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, ChatMessage, Column, Row
+from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, ChatMessage, Column, ColumnValues, Row
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 
 MAX_SHARD_BYTES = 2 * MAX_ROW_BYTES
@@ -53,11 +55,36 @@ def to_cell(column: Column, value: Any) -> Any:
     return value
 
 
-def encode(columns: Sequence[Column], cells: Sequence[Sequence[Any]]) -> bytes:
-    """Return the Parquet file for one shard of a dataset. `cells` has a list of `to_cell` results for each row."""
+def table_of_cells(columns: Sequence[Column], cells: Sequence[Sequence[Any]]) -> Any:
+    """Return some rows as an Arrow table with the schema of a shard. `cells` has the `to_cell` results of each row."""
+    return pa.table([list(values) for values in zip(*cells, strict=True)], schema=_schema(columns))
+
+
+def table_of_values(columns: Sequence[Column], batch: Mapping[str, ColumnValues]) -> Any:
+    """Return some rows, given by column, as an Arrow table with the schema of a shard. Raises like `to_cell`."""
+    schema = _schema(columns)
+    arrays = []
+    for column, field in zip(columns, schema, strict=True):
+        distinct, codes = batch[column.name]
+        cells = distinct if column.kind == "number" else [to_cell(column, value) for value in distinct]
+        arrays.append(pa.array(cells, field.type).take(codes))
+    return pa.table(arrays, schema=schema)
+
+
+def row_sizes(table: Any) -> NDArray[np.int64]:
+    """Return about how many bytes each row of a shard's table takes before compression."""
+    sizes = np.full(len(table), 8 * table.num_columns, np.int64)
+    for column in table.columns:
+        if not pa.types.is_primitive(column.type):
+            sizes += pc.binary_length(column).fill_null(0).to_numpy()
+    return sizes
+
+
+def encode(table: Any) -> bytes:
+    """Return the Parquet file for one shard of a dataset, given its rows as `table_of_cells` returns them."""
     sink = pa.BufferOutputStream()
     pq.write_table(
-        pa.table([list(values) for values in zip(*cells, strict=True)], schema=_schema(columns)),
+        table.combine_chunks(),
         sink,
         compression="zstd",
         use_dictionary=False,

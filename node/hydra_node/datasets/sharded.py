@@ -8,13 +8,14 @@ download the row's whole shard. `CampaignDataset` reads a campaign's accepted it
 
 import os
 import re
+import sys
 import tempfile
 import threading
 import weakref
 from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from functools import cached_property, lru_cache
 from itertools import accumulate, islice, pairwise, repeat
@@ -28,7 +29,16 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import images, items
 from hydra_node.datasets.campaign_manifest import ContentSource, Manifest, fetch_node, load_entry, load_reference
-from hydra_node.datasets.columns import LIST_KINDS, MAX_ROW_BYTES, Column, Row, check_columns, to_node, with_role
+from hydra_node.datasets.columns import (
+    LIST_KINDS,
+    MAX_ROW_BYTES,
+    Column,
+    ColumnValues,
+    Row,
+    check_columns,
+    to_node,
+    with_role,
+)
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError, unsupported_task_error
 from hydra_node.datasets.lineage import DataTerms, Lineage
 from hydra_node.ipfs.ipld import dag, unixfs
@@ -51,6 +61,7 @@ _FEW_ROWS = 64
 """A shard with at most so many rows is split. Splitting small rows would multiply the blocks, and compress worse."""
 _PART_BYTES = 16 * 1024
 """The least average size of a split shard's parts, after compression. Nodes refuse many blocks below half of that."""
+_GATHERED_BYTES = 4 * SHARD_BYTES  # of single rows, before they are cut into shards
 _READ_ROWS = 32
 _CACHED_PARTITIONS = 1024
 _FORMAT = "hydra-parquet-1"
@@ -231,8 +242,29 @@ def write(
     Raises:
         InvalidDataError: There are no rows, or a row is too large or does not fit the columns.
     """
+    return _write_tables(ipfs, columns, _gather(columns, rows), license_name, lineage)
+
+
+def write_batches(
+    ipfs: IpfsClient,
+    columns: Sequence[Column],
+    batches: Iterable[Mapping[str, ColumnValues]],
+    *,
+    license_name: str,
+    lineage: Lineage | None = None,
+) -> Cid:
+    """Store rows like `write`, and with the same CID, but take them in batches of values by their column's name."""
+    from hydra_node.datasets import parquet  # imports pyarrow
+
+    tables = (parquet.table_of_values(columns, batch) for batch in batches)
+    return _write_tables(ipfs, columns, tables, license_name, lineage)
+
+
+def _write_tables(
+    ipfs: IpfsClient, columns: Sequence[Column], tables: Iterable[Any], license_name: str, lineage: Lineage | None
+) -> Cid:
     check_columns(columns)
-    shards = _encode_shards(columns, rows)
+    shards = _encode_shards(tables, limit=max(SHARD_BYTES, _COLUMN_BYTES * len(columns)))
     partitions: list[_Partition] = []
     # Temporary pins protect the partitions from garbage collection until the manifest is pinned.
     with ExitStack() as pins:
@@ -249,38 +281,56 @@ def write(
         return ipfs.put_large_node(node)
 
 
-def _encode_shards(columns: Sequence[Column], rows: Iterable[Row]) -> Iterator[tuple[bytes, int]]:
+def _gather(columns: Sequence[Column], rows: Iterable[Row]) -> Iterator[Any]:
+    """Yield single rows as Arrow tables of a bounded size."""
     from hydra_node.datasets import parquet  # imports pyarrow
 
-    limit = max(SHARD_BYTES, _COLUMN_BYTES * len(columns))
     pending: list[list[Any]] = []
     total = 0
-    for number, row in enumerate(rows, 1):
-        cells = [parquet.to_cell(column, row[column.name]) for column in columns]
-        size = sum([len(cell) + 8 if isinstance(cell, bytes) else 8 for cell in cells])
-        if size > MAX_ROW_BYTES:
-            raise InvalidDataError(f"row {number} has {size:,} bytes", expected=f"at most {MAX_ROW_BYTES:,}")
-        if pending and (total + size > limit or len(pending) == parquet.MAX_SHARD_ROWS):
-            yield from _encode_parts(columns, pending)
-            pending = []
-            total = 0
-        pending.append(cells)
-        total += size
+    for row in rows:
+        pending.append([parquet.to_cell(column, row[column.name]) for column in columns])
+        total += sum(map(sys.getsizeof, pending[-1]))
+        if total > max(_GATHERED_BYTES, 4 * _COLUMN_BYTES * len(columns)):
+            yield parquet.table_of_cells(columns, pending)
+            pending, total = [], 0
     if pending:
-        yield from _encode_parts(columns, pending)
+        yield parquet.table_of_cells(columns, pending)
 
 
-def _encode_parts(columns: Sequence[Column], rows: list[list[Any]]) -> Iterator[tuple[bytes, int]]:
-    """Yield the rows as one shard or, if they are large, as several. Each shard comes with its number of rows."""
+def _encode_shards(tables: Iterable[Any], limit: int) -> Iterator[tuple[bytes, int]]:
+    """Cut Arrow tables into shards of at most `limit` bytes, or of one row. Each comes with its number of rows."""
+    import pyarrow as pa
+
+    from hydra_node.datasets import parquet
+
+    pending = None
+    sizes = np.empty(0, np.int64)
+    done = 0
+    for table in tables:
+        pending = table if pending is None else pa.concat_tables([pending, table])
+        sizes = np.append(sizes, parquet.row_sizes(table))
+        for row in np.flatnonzero(sizes > MAX_ROW_BYTES):
+            raise InvalidDataError(
+                f"row {done + row + 1} has {sizes[row]:,} bytes", expected=f"at most {MAX_ROW_BYTES:,}"
+            )
+        while (count := max(1, int((sizes[: parquet.MAX_SHARD_ROWS].cumsum() <= limit).sum()))) < len(sizes):
+            yield from _encode_parts(pending.slice(0, count))
+            pending, sizes, done = pending.slice(count), sizes[count:], done + count
+    if pending is not None:
+        yield from _encode_parts(pending)
+
+
+def _encode_parts(rows: Any) -> Iterator[tuple[bytes, int]]:
+    """Yield an Arrow table as one shard or, if its rows are large, as several. Each comes with its number of rows."""
     from hydra_node.datasets import parquet  # imports pyarrow
 
-    whole = parquet.encode(columns, rows)
+    whole = parquet.encode(rows)
     parts = min(len(rows), len(whole) // _PART_BYTES)
     if parts < 2 or len(rows) > _FEW_ROWS:
         yield whole, len(rows)
         return
     for start, stop in pairwise(len(rows) * number // parts for number in range(parts + 1)):
-        yield parquet.encode(columns, rows[start:stop]), stop - start
+        yield parquet.encode(rows.slice(start, stop - start)), stop - start
 
 
 def _add_partition(ipfs: IpfsClient, shards: Iterable[tuple[bytes, int]]) -> _Partition | None:

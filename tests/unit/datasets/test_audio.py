@@ -96,7 +96,7 @@ def test_an_inverted_channel_does_not_cancel_the_other(gain, loudness):
 def test_the_longest_clip_survives_a_wav_file_and_a_shard_unchanged():
     clip = np.random.default_rng(0).integers(-32768, 32768, audio.MAX_SAMPLES, np.int16)
     column = Column("audio", "audio")
-    shard = parquet.encode([column], [[parquet.to_cell(column, clip)]])
+    shard = parquet.encode(parquet.table_of_cells([column], [[parquet.to_cell(column, clip)]]))
 
     assert np.array_equal(audio.decode(audio.encode(clip)), clip)
     assert np.array_equal(parquet.ParquetShard([column], shard, 1).row(0)["audio"], clip)
@@ -106,7 +106,7 @@ def test_the_longest_clip_survives_a_wav_file_and_a_shard_unchanged():
 def test_a_shard_with_an_invalid_clip_is_refused(size):
     columns = [Column("audio", "audio")]
     with pytest.raises(MalformedManifestError, match="a clip must have"):
-        parquet.ParquetShard(columns, parquet.encode(columns, [[bytes(size)]]), 1).row(0)
+        parquet.ParquetShard(columns, parquet.encode(parquet.table_of_cells(columns, [[bytes(size)]])), 1).row(0)
 
 
 def test_a_waveform_beyond_full_scale_is_not_distorted():

@@ -101,7 +101,7 @@ def test_false_manifest_is_rejected(ipfs, part, index, change):
 
 
 def test_decompression_and_dictionary_bombs_are_rejected(monkeypatch):
-    bomb = parquet.encode(COLUMNS[:1], [[bytes(10_000)]] * 100)
+    bomb = parquet.encode(parquet.table_of_cells(COLUMNS[:1], [[bytes(10_000)]] * 100))
     monkeypatch.setattr(parquet, "MAX_SHARD_BYTES", 100_000)
     with pytest.raises(MalformedManifestError, match="expands to"):
         parquet.ParquetShard(COLUMNS[:1], bomb, 100)
@@ -118,7 +118,9 @@ def test_batches_are_bounded(ipfs, monkeypatch):
 
 @pytest.mark.slow
 def test_corrupt_shards_raise_no_other_error():
-    valid = parquet.encode(COLUMNS, [[parquet.to_cell(c, row[c.name]) for c in COLUMNS] for row in ROWS[:3]])
+    valid = parquet.encode(
+        parquet.table_of_cells(COLUMNS, [[parquet.to_cell(c, row[c.name]) for c in COLUMNS] for row in ROWS[:3]])
+    )
     rng = random.Random(0)
     for _ in range(5000):
         data = bytearray(valid)

@@ -13,7 +13,8 @@ from hydra_node.errors import HydraError
 
 
 def records_of(file: Path) -> list[dict]:
-    return [record for _, record in open_source(str(file), ReadOptions(), file.parent, print)]
+    source = open_source(str(file), ReadOptions(), file.parent, print)
+    return [record for batch in source for _, record in batch.records()]
 
 
 def labels_read(folder: Path, labels: list[str]) -> list[str]:

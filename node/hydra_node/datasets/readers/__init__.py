@@ -1,8 +1,9 @@
 """Read users' files, folders and archives as typed rows. The readers report whatever they change or leave out.
 
-Start with `table.open_table`, which makes one pass to infer the columns and another to convert the rows.
+Start with `table.open_table`, which makes one pass to infer the columns and another to convert the rows. Both
+work on the columns of many rows at once; see the package `batches`.
 
-1. `sources` finds the files, or has `hub` download them, and the package `parsing` turns each into untyped records.
+1. `sources` finds the files, or has `hub` download them, and the package `parsing` turns each into untyped rows.
    `media` loads the photos and recordings that their cells name, which `file_lookup` finds and `parts` cuts.
    The package `speech` reads annotated recordings in place of a table, and cleans transcripts.
 2. `profile` summarizes each column. From that and from their `column_names`, `column_roles` and `labels` infer what the

@@ -20,9 +20,8 @@ from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import MAX_ROW_BYTES
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, parts, values
+from hydra_node.datasets.readers.batches.rows import Batches, Record, Records, RowBatch, by_record
 from hydra_node.datasets.readers.file_lookup import FileLookup, NameIndex
-from hydra_node.datasets.readers.parsing.formats import Records
-from hydra_node.datasets.readers.parsing.records import Record
 from hydra_node.datasets.readers.values import Recording
 
 SUFFIXES = (*images.SUFFIXES, *audio.SUFFIXES)
@@ -119,25 +118,34 @@ class MediaFiles:
             return "." + cell.rstrip().rpartition(".")[2].lower()
         return next((each.suffix.lower() for each in self._names.exact(_last_part(cell))), "")
 
-    def attach(self, rows: Records, first_rows: Sequence[Record], folder: Path) -> Records:
-        """Yield a table's rows with a photo's bytes or a `Recording` in each cell that names or holds one.
+    def attach(self, batches: Batches, first_rows: Sequence[Record], folder: Path) -> Batches:
+        """Return a table's rows with a photo's bytes or a `Recording` in each cell that names or holds one.
 
         A cell that names a file which is absent or of another kind becomes an `UnreadFile`.
 
         Args:
-            rows: All records of the table.
+            batches: All rows of the table.
             first_rows: The first few of them.
             folder: The table's folder within the source.
 
         Raises:
             InvalidDataError: It is unclear which file a cell names, or which part of a recording a row means.
         """
+        naming = {self._options.image} if self._options.image else find_bare_names(first_rows, self.found)
+        suffixes = () if self._options.image else self.suffixes
+        time_columns = self._time_columns(dict.fromkeys(name for record in first_rows for name in record))
+        load = partial(self._load_cells, folder=folder, naming=naming, suffixes=suffixes, time_columns=time_columns)
+        return by_record(
+            batches, load, lambda each: bool(naming) or each.has(dict, bytes) or _names_files(each, suffixes)
+        )
+
+    def _load_cells(
+        self, rows: Records, *, folder: Path, naming: set[str], suffixes: tuple[str, ...], time_columns: list[str]
+    ) -> Records:
+        """Load the files in the columns `naming`, and those that any cell names with one of the `suffixes`."""
         options = self._options
         plain = {*options.drop, options.text, options.label}
-        naming = {options.image} if options.image else find_bare_names(first_rows, self.found)
         has_sounds = not options.image and any(_ends_with(each.name, audio.SUFFIXES) for each in islice(self.found, 1))
-        suffixes = () if options.image else self.suffixes
-        time_columns = self._time_columns(dict.fromkeys(name for record in first_rows for name in record))
         uses: set[tuple[str, int]] = set()  # each whole recording, with a hash of a row that names it
         for where, record in rows:
             embedded = _embedded_recordings(record)  # any path beside one is from its author's machine
@@ -231,6 +239,13 @@ class MediaFiles:
 def _ends_with(cell: Any, suffixes: tuple[str, ...]) -> bool:
     """Return whether a cell is a local path with one of these suffixes."""
     return isinstance(cell, str) and cell.rstrip()[-8:].lower().endswith(suffixes) and "://" not in cell
+
+
+def _names_files(batch: RowBatch, suffixes: tuple[str, ...]) -> bool:
+    """Return whether any cell is a local path with one of these suffixes."""
+    endings = "(?i)" + "|".join(map(re.escape, suffixes))
+    suspects = (cells for cells in batch.columns.values() if suffixes and cells.may_contain(endings))
+    return any(_ends_with(cell, suffixes) for cells in suspects for cell in cells.values)
 
 
 def _embedded_recordings(record: dict[str, Any]) -> dict[str, Recording]:

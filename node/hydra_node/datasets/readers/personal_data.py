@@ -1,6 +1,6 @@
 """Find card numbers, e-mail addresses, phone numbers, coordinates, device IDs and user names, in linear time.
 
-`search` examines one text, and `PersonalDataScan` keeps track of a whole table, so that none is published by accident.
+`search` examines one text. `table.screening` keeps track of a whole table, so that none is published by accident.
 
 Almost any ten digits are a valid phone number somewhere, and every tenth number passes a card's checksum. So digits
 count only if they are also written like such a number, or if the words before them say what they are.
@@ -10,24 +10,16 @@ The result is advice for people. It changes with the libraries' tables, so no sc
 
 import re
 import unicodedata
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
-from dataclasses import dataclass, field
-from decimal import Decimal
+from collections.abc import Iterator
 from enum import StrEnum
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import phonenumbers
 from stdnum import luhn
 
 from hydra_node.datasets import unicode
-from hydra_node.datasets.readers import column_names, values
-
-_SHOWN_ROWS = 5
-_SHOWN_COLUMNS = 10
-_LONG_NUMBER = re.compile(r"\d{14,19}")
+from hydra_node.datasets.readers import column_names
 
 
 class PersonalData(StrEnum):
@@ -58,8 +50,13 @@ class PersonalDataMatch(NamedTuple):
 
 _CONTEXT = 40  # characters before a number that may say what it is
 _SHOWN_DIGITS = 2
-_WORTH_A_LOOK = re.compile(r"[@\uff20]|\d(?:\W{0,3}\d){6}")
+_WORTH_A_LOOK = re.compile("[@\uff20]|" r"\d(?:\W{0,3}\d){6}")
+_MAY_LOCATE_OR_IDENTIFY = re.compile(r"[°:]|\d\.\d{3}|[\dA-Fa-f-]{14}|-\w\w-")
 _DECIMAL_OR_MOMENT = re.compile(r"-?\d{1,12}\.\d+|\d{4}-\d\d-\d\d([T ]\d\d:[\d:.+Z-]+)?")  # most cells of a table
+SUSPECT = f"{_WORTH_A_LOOK.pattern}|{_MAY_LOCATE_OR_IDENTIFY.pattern}"
+"""A pattern that occurs in each text with personal data, unless the text's heading `reveals_numbers`."""
+HARMLESS = rf"^(-?\d{{1,13}}|{_DECIMAL_OR_MOMENT.pattern})$"
+"""The pattern of numbers and dates that are no personal data, unless their heading `reveals_numbers`."""
 _DASH = re.compile(r"[\u2010-\u2015\u2212]")
 _FOREIGN_DIGIT = re.compile(r"[^\D0-9]")
 _WORD_JOINT = re.compile(r"_|(?<=[a-z])(?=[A-Z])")
@@ -168,7 +165,6 @@ _DEVICE = re.compile(
     r"|\b(imei|idfa|udid|device|android.id)(\W{1,3}(id|is|number)){0,2}\W{1,4}(?=[a-f]{0,8}\d)[\da-f-]{14}",
     re.IGNORECASE,
 )
-_MAY_LOCATE_OR_IDENTIFY = re.compile(r"[°:]|\d[.\d-]\d\d|[\dA-Fa-f]{8}|-\w\w-")
 _VECTOR = re.compile(r"(?<![\d.])(-?\d++\.\d{4,}+[,; ]{1,2}){2,}-?\d++\.\d{4}")
 _IMEI = re.compile(r"(01|35|49|86|99)\d{13}")
 
@@ -197,6 +193,11 @@ def search(text: str, heading: str = "") -> Iterator[PersonalDataMatch]:
         yield from (PersonalDataMatch(kind, "") for kind in _positions_and_devices(text, heading))
     if _WORTH_A_LOOK.search(text):
         yield from _cards_and_contacts(_normalize(text), heading)
+
+
+def reveals_numbers(heading: str) -> bool:
+    """Return whether a column's name, such as "phone" or "latitude", can make a bare number personal data."""
+    return bool(_kinds_named_by(heading) or _SAYS_PHONE.search(_as_words(heading[-_CONTEXT:])))
 
 
 def _cards_and_contacts(text: str, heading: str) -> Iterator[PersonalDataMatch]:
@@ -241,8 +242,11 @@ def _text_before(match: re.Match[str]) -> str:
 
 
 def _words_before(match: re.Match[str], heading: str) -> str:
-    before = _text_before(match).strip() or heading[-_CONTEXT:]
-    return _WORD_JOINT.sub(" ", before.replace("WhatsApp", "whatsapp"))
+    return _as_words(_text_before(match).strip() or heading[-_CONTEXT:])
+
+
+def _as_words(text: str) -> str:
+    return _WORD_JOINT.sub(" ", text.replace("WhatsApp", "whatsapp"))
 
 
 def _digits(number: str) -> str:
@@ -302,88 +306,3 @@ def _is_assigned(number: str, region: str | None) -> bool:
         return phonenumbers.is_valid_number(phonenumbers.parse(number, region))
     except phonenumbers.NumberParseException:
         return False
-
-
-@dataclass
-class _Hits:
-    """The numbers of some rows, and a masked description of the first few."""
-
-    rows: list[int] = field(default_factory=list)
-    examples: list[str] = field(default_factory=list)
-
-    def add(self, row: int, where: str, found: Iterable[PersonalDataMatch]) -> None:
-        self.rows.append(row)
-        if len(self.examples) < _SHOWN_ROWS:
-            self.examples.append(f"{where} ({', '.join(map(str, found))})")
-
-
-class PersonalDataScan:
-    """Records which rows of a table have personal data, such as phone numbers, separately for each column.
-
-    Which columns will be published is known only after all rows were seen, so the findings are queried by column.
-    """
-
-    def __init__(self) -> None:
-        self._certain = defaultdict[str, _Hits](_Hits)
-        self._bare_cards = defaultdict[str, _Hits](_Hits)
-        self._long_numbers = Counter[str]()
-
-    def add(self, row: int, where: str, column: str, cell: Any) -> None:
-        """Search one `cell` for personal data. `row` is its row's number, and `where` that row's location."""
-        found: dict[PersonalData, PersonalDataMatch] = {}
-        is_long_number = False
-        for heading, text in _texts(column, cell):
-            is_long_number = not isinstance(cell, list | dict) and bool(_LONG_NUMBER.fullmatch(text))
-            for finding in search(text, heading):
-                found.setdefault(finding.kind, finding)
-        if is_long_number:
-            self._long_numbers[column] += 1
-        if found:
-            hits = self._bare_cards if is_long_number else self._certain
-            hits[column].add(row, where, found.values())
-
-    def rows(self, columns: Iterable[str]) -> set[int]:
-        """Return the numbers of the rows that have personal data in any of `columns`."""
-        return {row for _, hits in self._hits(columns) for row in hits.rows}
-
-    def describe(self, columns: Iterable[str]) -> str:
-        """Return a message that lists the rows in which `columns` have personal data, with the values masked."""
-        parts = []
-        for column, hits in self._hits(columns):
-            unlisted = len(hits.rows) - len(hits.examples)
-            more = f" and {unlisted:,} more" if unlisted else ""
-            parts.append(f"column {column!r} in {', '.join(hits.examples)}{more}")
-        return "; ".join(parts[:_SHOWN_COLUMNS])
-
-    def _hits(self, columns: Iterable[str]) -> Iterator[tuple[str, _Hits]]:
-        for column in columns:
-            # Without a latitude, these names mean a length.
-            is_length = column.lower() in ("long", "longitud") and len(self._certain) == 1
-            if column in self._certain and not is_length:
-                yield column, self._certain[column]
-            # Up to a tenth of any long identifiers pass for cards. In a column of cards, nearly all do.
-            if 3 * len(self._bare_cards[column].rows) > self._long_numbers[column]:
-                yield column, self._bare_cards[column]
-
-
-def _texts(heading: str, cell: Any) -> Iterator[tuple[str, str]]:
-    """Yield each text or single number within a cell, after the name of its column or field."""
-    if isinstance(cell, str | int | float | Decimal):
-        yield heading, values.to_text(cell).strip().removesuffix(".0")
-    elif isinstance(cell, bytes):
-        # Some programs store their texts as binary columns. An image is hardly ever free of zeros and valid UTF-8.
-        if b"\0" not in cell:
-            with suppress(UnicodeDecodeError):
-                yield heading, cell.decode()
-    elif isinstance(cell, dict):
-        for name, value in cell.items():
-            yield heading, str(name)
-            yield from _texts(str(name), value)
-    elif isinstance(cell, list | tuple):
-        # In a list of words, a number may span several.
-        yield heading, " ".join(each for each in cell if isinstance(each, str))
-        if 2 <= len(cell) <= 4 and isinstance(cell[0], float):  # a position, if the heading says so
-            yield heading, str(cell[0])
-        for each in cell:
-            if isinstance(each, bytes | dict | list | tuple):
-                yield from _texts(heading, each)

@@ -1,27 +1,31 @@
 """Collect statistics on all values of a column in bounded memory, from which its type is inferred."""
 
 import math
-import re
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import Kind
 from hydra_node.datasets.dates import DateTally
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import conversations, values
+from hydra_node.datasets.readers.batches.cells import CellError, ColumnCells
+from hydra_node.datasets.readers.batches.texts import Mask
 from hydra_node.datasets.readers.pixel_scale import PixelRange
-from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, list_length, parse, to_image, to_text
+from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, list_length, to_image, to_text
 from hydra_node.datasets.spelling import spelling_key
 
 MAX_CATEGORIES = 1000
 _FEW = 20
 _PROSE_BYTES = 20
-_CODE = re.compile(r"0\d+|\d{17,}")
-_THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2}[,.]\d{3}")
+_CODE = r"^(0\d+|\d{17,})$"
+_THOUSANDS = r"^[-+]?[1-9]\d{0,2}[,.]\d{3}$"
+_MAX_MEASURED = 1e100  # conversion rejects larger numbers, with their location
 
 Form = Literal[
     "word",  # any string that is not a number or a placeholder
@@ -94,30 +98,32 @@ class ColumnProfile:
     dates: DateTally = field(default_factory=DateTally)
     pixels: PixelRange = field(default_factory=PixelRange)
     _spellings: dict[str, str] = field(default_factory=dict)  # the word in `names` for each `spelling_key`
-    _uses: Counter[str] = field(default_factory=Counter)
+    _uses: dict[str, tuple[int, int]] = field(default_factory=dict)  # how often, and minus the latest row
+    _rows: int = 0
 
-    def add(self, value: Any, where: str) -> None:
-        """Update the statistics with one cell, whose row is at the location `where`.
+    def add(self, cells: ColumnCells, where: Callable[[int], str]) -> None:
+        """Update the statistics with the next cells of the column. `where` returns the location of one of their rows.
+
+        How a table is divided into batches has no influence on the result.
 
         Raises:
-            ValueError: The cell is malformed. This may also be a TypeError.
+            CellError: A cell is malformed.
         """
-        if is_list(value):
-            self._count("list", where)
-            if list_length(value) > 1:
-                self._count("list of several", where)
-        if isinstance(value, values.UnreadFile) and value:
-            self._count("unread file", where)
-        if isinstance(value, str):
-            self._add_scalar(value, where)
-        elif isinstance(value, values.Recording):
-            self._add_recording(value, where)
-        elif isinstance(value, bytes) or (isinstance(value, dict) and isinstance(value.get("bytes"), bytes)):
-            self._add_image(to_image(value), where)
-        elif isinstance(value, list | dict | np.ndarray):
-            self._add_nested(value, where)
-        else:
-            self._add_scalar(to_text(value), where)
+        for index, value in cells.each(cells.may_be_compound):
+            row = int(cells.first_rows[index])
+            try:
+                self._add_compound(value, where(row), int(cells.counts[index]))
+            except (ValueError, TypeError, RecursionError) as error:
+                raise CellError(row, error) from error
+
+        def count(form: Form, found: Mask) -> None:
+            if found.any():
+                first = self.first.get(form) or where(int(cells.first_rows[found.argmax()]))
+                self._count(form, first, int(cells.counts[found].sum()))
+
+        if cells.is_single.any():
+            self._add_single_values(cells, count)
+        self._rows += len(cells.codes)
 
     @property
     def kind(self) -> Kind:
@@ -170,64 +176,107 @@ class ColumnProfile:
             return self.counts["number"]
         return self.counts["number"] / 10 if len(self.names) > _FEW else 0
 
-    def _count(self, form: Form, where: str) -> None:
-        self.counts[form] += 1
+    def _count(self, form: Form, where: str, times: int = 1) -> None:
+        self.counts[form] += times
         self.first.setdefault(form, where)
 
     def _measure(self, conversation: str) -> None:
         self.longest = max(self.longest, len(conversation.encode(errors="replace")))
         self.most_characters = max(self.most_characters, len(conversation))
 
-    def _add_scalar(self, text: str, where: str) -> None:
-        size = len(text.encode())
-        self.longest = max(self.longest, size)
-        self.most_characters = max(self.most_characters, len(text))
-        name, number = parse(text) if len(text) <= MAX_NAME else (text[:MAX_NAME], None)
-        if name in MISSING:
-            self.placeholders.add(name)
-            if name:
-                self._count("placeholder", where)
+    def _add_single_values(self, cells: ColumnCells, count: Callable[[Form, Mask], None]) -> None:
+        names = cells.parsed.names
+        self.longest = max(self.longest, int(cells.texts.sizes.max()))
+        self.most_characters = max(self.most_characters, int(cells.texts.lengths.max()))
+        is_missing = names.is_in(MISSING, cells.is_word)
+        self.placeholders.update(names.pick(is_missing))
+        count("placeholder", is_missing & (names.sizes > 0))
+        self._add_names(cells, cells.is_single & ~is_missing)
+        self._add_numbers(cells, count)
+        is_word = cells.is_word & ~is_missing
+        if not is_word.any():
             return
-        if len(self.names) <= self.max_names:
-            self._add_name(name, is_number=number is not None)
-        if number is not None:
-            self._add_number(number, name, where)
-            return
-        self._count("word", where)
-        self.total_bytes += size
-        self.dates.add(name)
-        if " " in name or not name.isascii():
-            self._count("phrase", where)
+        count("word", is_word)
+        count("phrase", names.contains(" ", is_word) | (is_word & ~names.is_ascii))
+        self.total_bytes += int(cells.counts[is_word] @ cells.texts.sizes[is_word])
+        is_iso, seconds = names.iso_dates(is_word)
+        self.dates.add_evident(seconds, cells.counts[is_iso])
+        may_be_date = names.may_be_dates(is_word & ~is_iso)
+        for name, times in zip(names.pick(may_be_date), cells.counts[may_be_date].tolist(), strict=True):
+            self.dates.add(name, times)
 
-    def _add_name(self, name: str, *, is_number: bool) -> None:
-        if not is_number:
-            key = spelling_key(name)
-            usual = self._spellings.setdefault(key, name)
-            if name in self._uses or len(self._uses) <= 2 * self.max_names:  # a word has endless spellings
-                self._uses[name] += 1
-            if name != usual and self._uses[name] <= self._uses[usual]:
-                return
+    def _add_names(self, cells: ColumnCells, among: Mask) -> None:
+        if len(self.names) > self.max_names:
+            return
+        uses = zip(cells.counts[among].tolist(), cells.last_rows[among].tolist(), strict=True)
+        for name, is_word, (times, row) in zip(cells.parsed.names.pick(among), cells.is_word[among], uses, strict=True):
+            if len(self.names) > self.max_names:
+                break
+            if is_word:
+                self._add_spelling(name, times, self._rows + row)
+            else:
+                self.names.add(name)
+
+    def _add_spelling(self, name: str, times: int, last_row: int) -> None:
+        """Of equally frequent spellings, `names` keeps the one that has reached that frequency first."""
+        key = spelling_key(name)
+        usual = self._spellings.setdefault(key, name)
+        if name in self._uses or len(self._uses) <= 2 * self.max_names:  # a word has endless spellings
+            before, recency = self._uses.get(name, (0, 0))
+            self._uses[name] = before + times, min(recency, -last_row)
+        if name == usual or self._uses.get(name, (0, 0)) > self._uses.get(usual, (0, 0)):
             self.names.discard(usual)
             self._spellings[key] = name
-        self.names.add(name)
+            self.names.add(name)
 
-    def _add_number(self, number: float, text: str, where: str) -> None:
-        if "," in text:
-            self._count("comma or thousands" if _THOUSANDS.fullmatch(text) else "comma", where)
-        elif "." in text:
-            self._count("point", where)
-            if _THOUSANDS.fullmatch(text):
-                self._count("point or thousands", where)
-        elif _CODE.fullmatch(text):
-            self._count("code", where)
-        if not number.is_integer():
-            self._count("fraction", where)
-        self._count("number", where)
-        if abs(number) < 1e100:  # conversion rejects larger values, with their location
-            self.low, self.high = min(self.low, number), max(self.high, number)
-            delta = number - self.mean  # Welford's algorithm
-            self.mean += delta / self.counts["number"]
-            self.squares += delta * (number - self.mean)
+    def _add_numbers(self, cells: ColumnCells, count: Callable[[Form, Mask], None]) -> None:
+        names, numbers = cells.parsed
+        is_number = ~np.isnan(numbers)
+        if not is_number.any():
+            return
+        has_comma = names.contains(",", is_number)
+        has_point = names.contains(".", is_number & ~has_comma)
+        may_be_thousands = names.matches(_THOUSANDS, (has_comma | has_point) & (names.sizes <= len("-123,456")))
+        count("comma", has_comma & ~may_be_thousands)
+        count("comma or thousands", has_comma & may_be_thousands)
+        count("point", has_point)
+        count("point or thousands", has_point & may_be_thousands)
+        count("code", names.matches(_CODE, is_number & ~has_comma & ~has_point))
+        count("fraction", is_number & (np.isinf(numbers) | (numbers != np.floor(numbers))))
+        self._add_moments(numbers[cells.codes[is_number[cells.codes]]])
+        count("number", is_number)
+
+    def _add_moments(self, numbers: NDArray[np.float64]) -> None:
+        """Continue Welford's algorithm. It takes the numbers in turn, so that its bits are the same everywhere."""
+        is_measured = np.abs(numbers) < _MAX_MEASURED
+        counts = self.counts["number"] + 1.0 + np.flatnonzero(is_measured)
+        numbers = numbers[is_measured]
+        if not len(numbers):
+            return
+        self.low = min(self.low, float(numbers[numbers.argmin()]))
+        self.high = max(self.high, float(numbers[numbers.argmax()]))
+        mean, squares = self.mean, self.squares
+        for number, count in zip(numbers.data, counts.data, strict=True):
+            delta = number - mean
+            mean += delta / count
+            squares += delta * (number - mean)
+        self.mean, self.squares = mean, squares
+
+    def _add_compound(self, value: Any, where: str, times: int) -> None:
+        if is_list(value):
+            self._count("list", where, times)
+            if list_length(value) > 1:
+                self._count("list of several", where, times)
+        if isinstance(value, values.UnreadFile) and value:
+            self._count("unread file", where)
+        if isinstance(value, str):
+            value.encode()  # which says what is wrong with invalid Unicode
+        elif isinstance(value, values.Recording):
+            self._add_recording(value, where)
+        elif isinstance(value, bytes) or (isinstance(value, dict) and isinstance(value.get("bytes"), bytes)):
+            self._add_image(to_image(value), where)
+        elif isinstance(value, list | dict | np.ndarray):
+            self._add_nested(value, where)
 
     def _add_image(self, data: bytes, where: str) -> None:
         self._count("image", where)

@@ -1,4 +1,4 @@
-"""Find the data in a file, a folder or an archive, and read it as a repeatable stream of untyped records."""
+"""Find the data in a file, a folder or an archive, and read it as a repeatable stream of untyped rows."""
 
 import os
 import re
@@ -15,10 +15,12 @@ from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError, no_effect_error
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, hub
 from hydra_node.datasets.readers import media as media_files
+from hydra_node.datasets.readers.batches import rows as batches
+from hydra_node.datasets.readers.batches.rows import Batches, Records, RowBatch
 from hydra_node.datasets.readers.parsing import excel, formats, frames, records
 from hydra_node.datasets.readers.parsing.archives import ARCHIVES, Extractor, explain_read_errors, format_of
 from hydra_node.datasets.readers.parsing.files import File, SourceContext
-from hydra_node.datasets.readers.parsing.formats import TABLES, Records
+from hydra_node.datasets.readers.parsing.formats import TABLES
 from hydra_node.datasets.readers.speech import annotation_files
 from hydra_node.datasets.readers.speech.annotation_files import AnnotationFormat
 from hydra_node.datasets.readers.speech.archive import AnnotatedRecordings
@@ -70,9 +72,9 @@ def open_source(name: str, options: ReadOptions, scratch: Path, report: Report) 
 
 
 class Source:
-    """The data in a user's file or folder, as untyped records that can be iterated repeatedly. See `open_source`.
+    """The data in a user's file or folder, as batches of untyped rows that can be iterated repeatedly.
 
-    Iterating yields each record's location, for messages, and a dict of its cells.
+    Get one from `open_source`.
     """
 
     def __init__(self, name: str, path: Path, options: ReadOptions, extractor: Extractor, report: Report) -> None:
@@ -108,10 +110,10 @@ class Source:
             return no_effect_error("--sheet", "Excel files")
         return None
 
-    def __iter__(self) -> Records:
-        rows = self._records()
+    def __iter__(self) -> Batches:
+        rows = self._rows()
         self._passes.append(rows)
-        return rows
+        return batches.gather(rows)
 
     def close(self) -> None:
         """Close the files of any iteration that was not finished. Until then, Windows could not delete them."""
@@ -119,7 +121,7 @@ class Source:
             rows.close()
         self._media.close()
 
-    def _records(self) -> Generator[tuple[str, dict[str, Any]]]:
+    def _rows(self) -> Generator[batches.Located | RowBatch]:
         if self._annotated:
             yield from self._annotated
             if self._is_folder:
@@ -141,20 +143,25 @@ class Source:
                     yield from formats.read_text(file)
         self._leave_out(set(self._media.found) - self._media.listed, "media that no row refers to")
 
-    def _plain_rows(self, written: Records, folder: Path) -> Records:
+    def _plain_rows(self, written: Batches, folder: Path) -> Batches:
         """Return the rows of a table in `folder` flat, without further headers, and with the files that they name."""
         options = self._options
         named = (*options.drop, *options.prompt.split(","), options.completion, options.messages)
         whole = column_roles.WHOLE_COLUMNS.union(map(str.lower, named))
-        flat = ((where, records.flatten(record, whole)) for where, record in written)
-        first = list(islice(flat, _FIRST_ROWS))
+
+        def flatten(rows: Records) -> Records:
+            return ((where, records.flatten(record, whole)) for where, record in rows)
+
+        nested = batches.by_record(written, flatten, lambda batch: batch.has(dict, list))
+        first, flat = batches.peek(nested, _FIRST_ROWS)
         first_rows = [record for _, record in first]
         if not first_rows:
             return flat
         headers = records.count_further_headers(first_rows)
         for where, _ in first[:headers]:
             self.context.report(f"left out {where}, which describes the columns")
-        return self._media.attach(chain(first[headers:], flat), first_rows[headers:], folder)
+        data = (batch for _, batch in batches.numbered(flat, without=range(headers)))
+        return self._media.attach(data, first_rows[headers:], folder)
 
     def _report_files(self, paths: list[Path]) -> None:
         if self._is_folder and self._kind == "table":
@@ -204,7 +211,7 @@ class Source:
         """Return whether a table names recordings beside their transcripts, unlike an archive's catalog."""
         try:
             with explain_read_errors(table.name):
-                rows = islice(_read_table(self._open(table, quietly=True), table), _FIRST_ROWS)
+                rows = islice(batches.records_of(_read_table(self._open(table, quietly=True), table)), _FIRST_ROWS)
                 first_rows = [records.flatten(record, ()) for _, record in rows]
         except InvalidDataError:
             return _is_metadata(table)  # which will raise its error when it is read
@@ -315,7 +322,8 @@ class Source:
         """Return whether the rows of a table name some of the `files`."""
         try:
             with explain_read_errors(table.name):
-                rows = (records.flatten(record, ()) for _, record in _read_table(self._open(table), table))
+                written = batches.records_of(_read_table(self._open(table), table))
+                rows = (records.flatten(record, ()) for _, record in written)
                 first_rows = list(islice(rows, _FIRST_ROWS))
                 return bool(media_files.find_bare_names(first_rows, files)) or media_files.has_suffixes(
                     chain(first_rows, rows)
@@ -364,7 +372,7 @@ class _FrameSource(Source):
         chosen = hub.choose_splits(frame.label, options.split, [*frame.splits], report)
         self._splits = {split: frame.splits[split] for split in chosen}
 
-    def _records(self) -> Generator[tuple[str, dict[str, Any]]]:
+    def _rows(self) -> Generator[batches.Located | RowBatch]:
         for split, table in self._splits.items():
             name = f"{self.name}, split {split!r}" if split else self.name
             self.context.names |= formats.class_names(table.schema)
@@ -386,9 +394,9 @@ def _name_order(path: Path) -> str:
     return unicodedata.normalize("NFC", file_names.unescape(path.name))
 
 
-def _read_table(file: File, path: Path) -> Records:
+def _read_table(file: File, path: Path) -> Batches:
     """Parse a table by the suffix of its `path`. A text file that lists recordings is delimited text."""
-    return TABLES.get(format_of(path), formats.read_csv)(file)
+    return batches.gather(TABLES.get(format_of(path), formats.read_csv)(file))
 
 
 def _read_whole(file: File) -> str:

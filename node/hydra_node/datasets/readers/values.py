@@ -37,7 +37,7 @@ _NUMBER = re.compile(r"[-+]?((\d++\.?\d*|\.\d+|(\d+|\d{1,3}(\.\d{3})+),\d+)(e[-+
 _SPACED_NUMBER = re.compile(r"[-+]?[1-9]\d{0,2}([ \u00a0\u2009\u202f]\d{3})+([.,]\d+)?", re.A)
 _SIGNS = str.maketrans("\u2212\uff0d\u066b\uff0e", "--..", "\u066c")
 """Other scripts' minus signs and decimal points. The Arabic thousands separator is dropped."""
-_MAX_FLOAT32 = float(np.finfo(np.float32).max)
+MAX_FLOAT32 = float(np.finfo(np.float32).max)
 _ITEM = re.compile(r"""'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+"|-?\d++(?:\.\d*+)?+|true|false|True|False""")
 _WRITTEN_LIST = re.compile(rf"\s*+\[\s*+(?:(?:{_ITEM.pattern})[,\s]*+)*+\]\s*+")
 
@@ -162,7 +162,7 @@ def _to_clip(value: Any) -> audio.Clip:
 
 def _to_number(value: Any) -> float | None:
     name, number = parse(to_text(value))
-    if name not in MISSING and (number is None or abs(number) > _MAX_FLOAT32):
+    if name not in MISSING and (number is None or abs(number) > MAX_FLOAT32):
         raise NotANumberError(f"{name[:60]!r} is not a finite number")
     return number
 

@@ -3,27 +3,39 @@
 A program puts quotation marks around a cell that has delimiters or line breaks. A person who types a list uses them for
 speech. Read by the program's rules, a quotation that opens in one transcript and closes in a later one merges all rows
 between them into one cell, without any error. So a cell of several lines is checked for lines that look like rows.
+
+Most of a long file needs no such decision. A block of lines in which each is a plain row is split by Arrow.
 """
 
 import csv
+import io
 import re
 from collections import deque
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
-from itertools import islice
+from itertools import chain, islice
+from typing import Any, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.csv
 
 from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import values
+from hydra_node.datasets.readers.batches import rows as batches
+from hydra_node.datasets.readers.batches.texts import TextArray
 from hydra_node.datasets.readers.parsing import headers
-from hydra_node.datasets.readers.parsing.files import File
+from hydra_node.datasets.readers.parsing.files import File, lines_of
 from hydra_node.datasets.readers.parsing.headers import Row
 
 _DELIMITER_HINT = re.compile(r'"?sep=(.)"?\s*')  # Excel's
 _COMMON_VOICE_HEADER = ["client_id", "path"]
 _RARE_IN_TEXT = "\t|"
 _SAMPLE_LINES = 2000
+_COLUMN_CHARACTERS = 1 << 14  # wide tables get longer blocks, since each column of a batch takes some fixed time
 _MIN_AGREEMENT = 0.8  # of the rows with the header's width, for lines above the header to count as titles
 _QUOTING_REMEDY = 'put each cell that has quotation marks or delimiters in quotes, and double its own: """Go,"" I said"'
 
@@ -59,44 +71,142 @@ class _Layout:
         )
 
 
-def read_rows(file: File) -> Generator[Row]:
+class LineBlock(NamedTuple):
+    """Consecutive lines that are one row each: their `numbers`, and an Arrow array of strings for each column."""
+
+    numbers: range
+    columns: Sequence[Any]
+
+    def rows_with(self, first_cell: str) -> Iterator[Row]:
+        """Yield the rows whose first cell has this text, apart from spaces around it. Others may be among them."""
+        texts = TextArray(self.columns[0])
+        everywhere = np.ones(len(texts), np.bool_)
+        found = texts.contains(first_cell, everywhere) if first_cell else texts.is_blank(everywhere)
+        rows = zip(*(column.filter(found).to_pylist() for column in self.columns), strict=True) if found.any() else ()
+        return map(Row, (self.numbers.start + np.flatnonzero(found)).tolist(), rows)
+
+
+def read_rows(file: File) -> Generator[Row | LineBlock]:
     """Yield each row of a delimited file that is not blank, including the titles and the header.
+
+    After the first `headers.MAX_TOP_ROWS`, rows may come in blocks, which have as many columns as the row before them.
 
     Raises:
         InvalidDataError: The file has a quotation mark whose meaning is unclear, or is in another encoding.
     """
     layout = _choose_layout(file)
     file.context.decimal_comma |= layout.delimiter == ";"
-    with closing(file.lines()) as lines:
-        yield from _leniently(islice(lines, layout.start - 1), layout.delimiter)
-        number = layout.start
-        doubtful: list[str] = []
-        comments: list[Row] = []  # held back until a later row shows that they are within the table
+    with file.as_text() as text:
+        yield from _leniently(islice(lines_of(text), layout.start - 1), layout.delimiter)
+        body = _Body(file, layout)
+        width = 0
+        for row in body.read(lines_of(text), body.is_past_top):
+            width = len(row.cells)
+            yield row
+        size = min(max(batches.MAX_BYTES, _COLUMN_CHARACTERS * width), MAX_ROW_BYTES // 2)
+        while body.is_past_top() and (lines := text.read(size) + next(lines_of(text), "")):
+            if block := body.read_block(lines, width):
+                yield block
+            else:  # its last row may go on after it
+                rest = io.StringIO(lines, newline="")
+                yield from body.read(chain(rest, lines_of(text)), lambda: rest.tell() == len(lines))  # noqa: B023
+    body.report()
+
+
+class _Body:
+    """Reads the lines of a file from its header on, and remembers what to report at the end."""
+
+    def __init__(self, file: File, layout: _Layout) -> None:
+        self._file = file
+        self._layout = layout
+        self._count = 0  # of the plain rows that `read` has yielded
+        self._number = layout.start  # of the next line
+        self._doubtful: list[str] = []
+        self._comments: list[Row] = []  # held back until a later row shows that they are within the table
+
+    def is_past_top(self) -> bool:
+        """Return whether all rows have been read among which the header is looked for."""
+        return self._count > headers.MAX_TOP_ROWS
+
+    def read(self, lines: Iterable[str], is_done: Callable[[], bool]) -> Iterator[Row]:
+        """Yield the rows of the next `lines`, and take no further line once a row ends and `is_done` holds."""
+        file, layout = self._file, self._layout
         try:
-            for row, written in _rows(lines, layout, strict=True, start=layout.start):
+            for row, written in _rows(lines, layout, strict=True, start=self._number):
                 is_comment = written[0].startswith("#") and _is_comment(row, layout)
-                if comments and row.filled and not is_comment:
-                    yield from comments
-                    comments.clear()
+                if self._comments and row.filled and not is_comment:
+                    yield from self._comments
+                    self._comments.clear()
                 if is_comment:
-                    comments.append(row)
+                    self._comments.append(row)
                 elif len(written) > 1:
-                    yield from _untangle(file, layout, row, written, doubtful)
+                    yield from _untangle(file, layout, row, written, self._doubtful)
                 elif any(map(str.strip, row.cells)):
+                    self._count += 1
                     yield row
                 elif len(row.cells) > 1:
                     file.context.report(f"{file.name}: left out rows whose fields are all empty")
-                number += len(written)
+                self._number += len(written)
+                if is_done():
+                    return
         except csv.Error as error:
             raise InvalidDataError(
-                f"{file.name}, line {number}: a quotation mark does not enclose a whole cell ({error})",
+                f"{file.name}, line {self._number}: a quotation mark does not enclose a whole cell ({error})",
                 remedy=_QUOTING_REMEDY,
             ) from error
-    if comments:
-        shown = abbreviate([row.filled[0] for row in comments], 3)
-        file.context.report(f"{file.name}: left out the comments below the table in line {comments[0].number}: {shown}")
-    if doubtful:
-        file.context.report(f"WARNING: {file.name}: quotation marks make one row of {abbreviate(doubtful, 5)}")
+
+    def read_block(self, lines: str, width: int) -> LineBlock | None:
+        """Split the next `lines` at once if each is a row of `width` cells. Otherwise return None, and take none."""
+        if self._comments or lines.startswith("\ufeff"):  # Arrow would drop that mark
+            return None
+        columns = _split_plain_lines(lines.encode(errors="surrogatepass"), self._layout, width)
+        if columns is None:
+            return None
+        first, *_ = texts = list(map(TextArray, columns))
+        is_blank = np.ones(len(first), np.bool_)
+        if first.matches("^# ", first.contains("# ", is_blank)).any():
+            return None
+        for each in texts:
+            is_blank = each.is_blank(is_blank)
+        if is_blank.any():
+            return None
+        self._number += len(first)
+        return LineBlock(range(self._number - len(first), self._number), columns)
+
+    def report(self) -> None:
+        """Tell the user about the lines that were left out or are doubtful."""
+        name, report = self._file.name, self._file.context.report
+        if self._comments:
+            shown = abbreviate([row.filled[0] for row in self._comments], 3)
+            report(f"{name}: left out the comments below the table in line {self._comments[0].number}: {shown}")
+        if self._doubtful:
+            report(f"WARNING: {name}: quotation marks make one row of {abbreviate(self._doubtful, 5)}")
+
+
+def _split_plain_lines(data: bytes, layout: _Layout, width: int) -> list[Any] | None:
+    """Return the columns of lines in UTF-8, or None unless each has `width` cells and quotes enclose whole ones."""
+    if not layout.delimiter.isascii() or layout.delimiter in ' "\r\n\0':
+        return None
+    if b'"' in data and not layout.is_literal:
+        mark = rf"\x{ord(layout.delimiter):02x}"
+        cell = rf'("([^"\r\n]|"")*"|[^"{mark}\r\n][^{mark}\r\n]*)?'
+        is_plain = pc.match_substring_regex(pa.array([data], pa.binary()), rf"^{cell}([{mark}\r\n]{cell})*$")
+        if layout.is_spaced or not is_plain[0].as_py():
+            return None
+    names = list(map(str, range(width)))
+    try:
+        table = pyarrow.csv.read_csv(
+            pa.py_buffer(data),
+            pyarrow.csv.ReadOptions(column_names=names, use_threads=False, block_size=len(data) + 1),
+            pyarrow.csv.ParseOptions(
+                delimiter=layout.delimiter, quote_char=not layout.is_literal and '"', ignore_empty_lines=False
+            ),
+            pyarrow.csv.ConvertOptions(column_types=dict.fromkeys(names, pa.string())),
+        )
+    except pa.ArrowInvalid:  # a line has another width
+        return None
+    columns = [each.chunk(0) if each.num_chunks == 1 else each.combine_chunks() for each in table.columns]
+    return [pc.ascii_ltrim(each, " ") for each in columns] if layout.is_spaced else columns
 
 
 def _is_comment(row: Row, layout: _Layout) -> bool:

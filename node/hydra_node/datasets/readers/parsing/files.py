@@ -74,12 +74,17 @@ class File:
     def lines(self, newline: str = "") -> Generator[str]:
         """Yield the file's lines as text, with their original endings. Raises ValueError for a huge line."""
         with self.as_text(newline) as text:
-            for line in iter(partial(text.readline, MAX_ROW_BYTES), ""):
-                if len(line) == MAX_ROW_BYTES:
-                    raise ValueError(f"a line exceeds {MAX_ROW_BYTES:,} characters")
-                yield line
+            yield from lines_of(text)
 
     def _first_invalid_line(self, encoding: str) -> int:
         with self.path.open(encoding=encoding, errors="replace") as text:
             lines = iter(partial(text.readline, MAX_ROW_BYTES), "")
             return next((number for number, line in enumerate(lines, 1) if "\ufffd" in line), 1)
+
+
+def lines_of(text: TextIO) -> Iterator[str]:
+    """Yield the remaining lines of an open file, with their original endings. Raises ValueError for a huge line."""
+    for line in iter(partial(text.readline, MAX_ROW_BYTES), ""):
+        if len(line) == MAX_ROW_BYTES:
+            raise ValueError(f"a line exceeds {MAX_ROW_BYTES:,} characters")
+        yield line

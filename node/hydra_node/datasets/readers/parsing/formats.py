@@ -1,19 +1,21 @@
-"""Parsers that stream a file as untyped records, each with its location for error messages."""
+"""Parsers that stream a file as untyped rows, single or in batches, with their locations for error messages."""
 
 import json
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
+from functools import partial
 from itertools import chain, islice, zip_longest
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers.batches.rows import Batches, Located, Records, RowBatch
 from hydra_node.datasets.readers.parsing import archives, delimited, excel, headers, records
 from hydra_node.datasets.readers.parsing.files import File
 from hydra_node.datasets.readers.values import to_text
@@ -24,36 +26,46 @@ MAX_JSON_BYTES = 256 * 1024 * 1024
 TEXT_CHARACTERS = 16_384
 _BUFFER_BYTES = 1024 * 1024
 _MAX_BATCH_BYTES = 1 << 30
+_MAX_BATCH_ROWS = 1 << 16
 _MAX_PARQUET_RATIO = 2000  # dictionaries store a repeated value, such as a system prompt, only once
 _FIRST_LINES = 200  # by which a list of sentences is told from a table
 _NOT_SPACE = re.compile(r"\S")
 _JSON_REMEDY = "remove any titles, comments and commas before a closing bracket"
 
-Records = Iterator[tuple[str, dict[str, Any]]]
+Rows = Iterator[Located | RowBatch]
 
 
-def read_csv(file: File) -> Records:
+def read_csv(file: File) -> Rows:
     """Yield the location and the cells of each row of a CSV or TSV file, whose delimiter and header are detected.
 
     The cells stay strings, because their type depends on the entire column.
     """
     with closing(delimited.read_rows(file)) as rows:
-        top = headers.take_top(rows)
+        top = headers.take_top(cast("Iterator[headers.Row]", rows))
         if not top:
             return
         written, first_rows = headers.name_columns(file, top, "line")
         names = [name or f"Unnamed: {i}" for i, name in enumerate(written)]
         _require_unique(names)
-        for number, cells in chain(first_rows, rows):
-            where = f"{file.name}, line {number}"
-            if len(cells) != len(names):
-                raise InvalidDataError(
-                    f"{where}: {len(cells)} fields, but the header has {len(names)}",
-                    remedy="check delimiters and quotes",
-                )
-            if len(names) > 1 and cells[0].strip() == written[0] and list(map(str.strip, cells)) == written:
-                raise InvalidDataError(f"{where}: the header is repeated", remedy="remove the line")
-            yield where, dict(zip(names, cells, strict=True))
+        for each in chain(first_rows, rows):
+            if isinstance(each, headers.Row):
+                yield _checked_place(file, each, written), dict(zip(names, each.cells, strict=True))
+                continue
+            for row in each.rows_with(written[0]) if len(names) > 1 else ():
+                _checked_place(file, row, written)
+            yield RowBatch.of_arrays(names, each.columns, f"{file.name}, line ", each.numbers)
+
+
+def _checked_place(file: File, row: headers.Row, header: list[str]) -> str:
+    """Return the location of a row. Raises InvalidDataError if it has another width than `header`, or repeats it."""
+    where = f"{file.name}, line {row.number}"
+    if len(row.cells) != len(header):
+        raise InvalidDataError(
+            f"{where}: {len(row.cells)} fields, but the header has {len(header)}", remedy="check delimiters and quotes"
+        )
+    if len(header) > 1 and row.cells[0].strip() == header[0] and list(map(str.strip, row.cells)) == header:
+        raise InvalidDataError(f"{where}: the header is repeated", remedy="remove the line")
+    return where
 
 
 def _require_unique(names: list[str]) -> None:
@@ -136,27 +148,48 @@ def _row_group_bytes(metadata: Any) -> list[int]:
     return [metadata.row_group(i).total_byte_size for i in range(metadata.num_row_groups)]
 
 
-def read_parquet(file: File) -> Records:
-    """Yield the location and the cells of each row of a Parquet file, which is read in batches of a bounded size."""
+def read_parquet(file: File) -> Batches:
+    """Yield the rows of a Parquet file in batches of a bounded size."""
     with pq.ParquetFile(file.path, buffer_size=_BUFFER_BYTES, pre_buffer=False) as source:
         file.context.names |= class_names(source.schema_arrow)
         size = min(256, 1 + _BUFFER_BYTES * source.metadata.num_rows // (1 + parquet_bytes(file.path)))
         # Every row of a batch may repeat a dictionary value as large as its row group.
         size = min(size, 1 + _MAX_BATCH_BYTES // (1 + max(_row_group_bytes(source.metadata), default=0)))
         limit = archives.FREE_BYTES + _MAX_PARQUET_RATIO * file.path.stat().st_size
-        rows = _bounded_rows(source.iter_batches(size, use_threads=False), limit)
-        yield from arrow_records(source.schema_arrow, rows, file.name)
+        pieces = _within_limit(source.iter_batches(size, use_threads=False), limit)
+        yield from arrow_batches(source.schema_arrow, pieces, file.name)
 
 
-def arrow_records(schema: Any, rows: Iterator[dict[str, Any]], source_name: str) -> Records:
-    """Turn the rows of an Arrow table into records, replacing Hugging Face `ClassLabel` indices with their names."""
+def arrow_batches(schema: Any, pieces: Iterable[Any], source_name: str) -> Batches:
+    """Turn the small record batches of an Arrow table into batches, with names for Hugging Face's `ClassLabel`s."""
     _require_unique(schema.names)
-    classes = declared_classes(schema)
-    listed = [each.name for each in schema if _is_list_of_objects(each.type)]
-    for number, row in enumerate(rows, 1):
-        named = {name: _name_classes(row[name], names) for name, names in classes.items()}
-        named |= {name: _without_nulls(row[name]) for name in listed}
-        yield f"{source_name}, row {number}", row | named
+    changes: dict[str, Callable[[Any], Any]] = {
+        name: partial(_name_classes, names=names) for name, names in declared_classes(schema).items()
+    }
+    changes |= {each.name: _without_nulls for each in schema if _is_list_of_objects(each.type)}
+    start = 1
+    for joined in _joined(schema, pieces):
+        numbers = range(start, start + len(joined))
+        batch = RowBatch.of_arrays(schema.names, joined.columns, f"{source_name}, row ", numbers)
+        yield batch.replace({name: batch.columns[name].replace(change) for name, change in changes.items()})
+        start = numbers.stop
+
+
+def _joined(schema: Any, pieces: Iterable[Any]) -> Iterator[Any]:
+    """Concatenate record batches into larger ones, without dictionaries, so that their sizes are known."""
+    plain = pa.schema(
+        each.with_type(each.type.value_type) if pa.types.is_dictionary(each.type) else each for each in schema
+    )
+    has_dictionaries = plain.types != schema.types
+    pending, size, count = [], 0, 0
+    for piece in filter(len, pieces):
+        pending.append(piece.cast(plain) if has_dictionaries else piece)
+        size, count = size + pending[-1].nbytes, count + len(piece)
+        if size >= _BUFFER_BYTES or count >= _MAX_BATCH_ROWS:
+            yield pa.concat_batches(pending)
+            pending, size, count = [], 0, 0
+    if pending:
+        yield pa.concat_batches(pending)
 
 
 def _is_list_of_objects(arrow_type: Any) -> bool:
@@ -199,12 +232,13 @@ def _name_classes(value: Any, names: dict[int, str]) -> Any:
     return names.get(value)
 
 
-def _bounded_rows(batches: Iterator[Any], limit: int) -> Iterator[dict[str, Any]]:
+def _within_limit(batches: Iterator[Any], limit: int) -> Iterator[Any]:
     for batch in batches:
         limit -= batch.nbytes
         if limit < 0:
             raise ValueError(f"possible decompression bomb: it expands over {_MAX_PARQUET_RATIO} times; use JSON Lines")
-        yield from batch.to_pylist()
+        batch.validate(full=True)  # Parquet's reader does not check that strings are UTF-8
+        yield batch
 
 
 def read_excel(file: File) -> Records:
@@ -272,7 +306,7 @@ def read_text(file: File) -> Records:
             line += text.count("\n")
 
 
-def read_lines(file: File) -> Records:
+def read_lines(file: File) -> Rows:
     """Yield each line of a text file that is not blank as a row with the column "text", together with its location.
 
     A file that a spreadsheet has saved, with a heading such as "sentence" and tabs between its columns, is read as a
@@ -297,7 +331,7 @@ def read_lines(file: File) -> Records:
             yield f"{file.name}, line {number}", {"text": line.strip()}
 
 
-TABLES = {
+TABLES: dict[str, Callable[[File], Rows]] = {
     ".csv": read_csv,
     ".tsv": read_csv,
     ".jsonl": read_jsonl,

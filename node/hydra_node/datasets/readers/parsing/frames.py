@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers.batches.rows import Batches, records_of
 from hydra_node.datasets.readers.parsing import formats
 from hydra_node.datasets.readers.parsing.archives import explain_read_errors
 
@@ -82,10 +83,9 @@ def to_frame(data: Any, position: int | None = None) -> Frame:
     return frame
 
 
-def read_split(table: Any, name: str) -> formats.Records:
+def read_split(table: Any, name: str) -> Batches:
     """Read one of a frame's Arrow tables, which messages call `name`."""
-    rows = (row for batch in table.to_batches(_BATCH_ROWS) for row in batch.to_pylist())
-    return formats.arrow_records(table.schema, rows, name)
+    return formats.arrow_batches(table.schema, table.to_batches(_BATCH_ROWS), name)
 
 
 def _is_instance(data: object, library: str, class_name: str) -> bool:
@@ -97,10 +97,11 @@ def _digest(splits: Mapping[str, Any]) -> str:
     # The values are hashed, not Arrow's bytes. Those depend on chunks, on the order of a categorical's dictionary and
     # on library versions, so that equal rows would escrow a second reward.
     digest = hashlib.sha256()
+    encode = json.JSONEncoder(default=str).encode
     for split, table in splits.items():
         digest.update(json.dumps([split, formats.declared_classes(table.schema)]).encode())
-        for _, record in read_split(table, split):
-            digest.update(json.dumps(record, default=str).encode())
+        for _, record in records_of(read_split(table, split)):
+            digest.update(encode(record).encode())
     return digest.hexdigest()
 
 

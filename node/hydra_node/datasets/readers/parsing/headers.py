@@ -26,7 +26,8 @@ _USUAL_NAMES = TEXT_HEADINGS.union(
 )
 _TOP_ROWS = 100
 _COMPARED_ROWS = 20  # with which a row that may be the header is compared
-_MAX_COMMENTS = 1000
+MAX_TOP_ROWS = 1000
+"""The most rows that `take_top` takes, with comments."""
 _NEARBY_ROWS = 10  # the most lines of a title that is recognized only by the header below it
 _NEARBY_SINGLE_ROWS = 3  # fewer for one column, since "text" may be an entry in a list of words
 
@@ -55,7 +56,7 @@ def take_top(rows: Iterator[Row]) -> list[Row]:
     for row in rows:
         top.append(row)
         left -= not row.is_comment
-        if not left or len(top) == _MAX_COMMENTS:
+        if not left or len(top) == MAX_TOP_ROWS:
             break
     return top
 

@@ -6,8 +6,7 @@ from itertools import takewhile
 from typing import Any
 
 from hydra_node.datasets.readers import values
-
-Record = dict[str, Any]
+from hydra_node.datasets.readers.batches.rows import Record
 
 _MAX_FURTHER_HEADERS = 2
 

@@ -18,10 +18,10 @@ from hydra_node.datasets.annotations import Annotations, Segment, Tier, cutting,
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError, spell_option
 from hydra_node.datasets.readers import ReadOptions, Report
+from hydra_node.datasets.readers.batches.rows import Records
 from hydra_node.datasets.readers.file_lookup import NameIndex
 from hydra_node.datasets.readers.media import AUDIO_COLUMN, MediaFiles
 from hydra_node.datasets.readers.parsing.files import File
-from hydra_node.datasets.readers.parsing.formats import Records
 from hydra_node.datasets.readers.speech import annotation_files, pairing
 from hydra_node.datasets.readers.speech.annotation_files import AnnotationFormat
 

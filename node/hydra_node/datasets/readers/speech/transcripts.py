@@ -9,8 +9,7 @@ from hydra_node.datasets.annotations import marks, tiers
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError, spell_option
 from hydra_node.datasets.readers import ReadOptions, Report, column_names, column_roles, values
-from hydra_node.datasets.readers.parsing.formats import Records
-from hydra_node.datasets.readers.parsing.records import Record
+from hydra_node.datasets.readers.batches.rows import Record, Records
 
 _MAX_DOUBLED_SHARE = 0.1  # of the parts. A few with two texts are a slip.
 _MAX_COUNTED = 1000  # different marks or tiers

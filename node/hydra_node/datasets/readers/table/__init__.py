@@ -1,24 +1,29 @@
-"""Read a user's data as typed rows, in two streaming passes: one infers the columns, and one converts the rows."""
+"""Read a user's data as typed rows, in two streaming passes: one infers the columns, and one converts the rows.
+
+In each pass, `selection` chooses the rows. In the first, `screening` searches them for personal data, and in the
+second, `conversion` gives the cells their types.
+"""
 
 import math
 import os
 import random
 import re
 import time
-from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
-from functools import cache, cached_property, partial
-from itertools import chain, islice
+from functools import cache, partial
+from itertools import islice
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
+import numpy as np
 from msgspec.structs import replace
+from numpy.typing import NDArray
 
 from hydra_node.datasets import audio, dates
-from hydra_node.datasets.audio.pseudonyms import Pseudonyms, names_speakers
-from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row, abbreviate, with_role
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
+from hydra_node.datasets.columns import MAX_COLUMNS, Column, ColumnValues, Kind, Role, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, no_effect_error, spell_option
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.datasets.readers import (
@@ -34,11 +39,14 @@ from hydra_node.datasets.readers import (
     pixel_scale,
     values,
 )
-from hydra_node.datasets.readers.parsing.formats import MAX_CLASSES, Records
-from hydra_node.datasets.readers.personal_data import PersonalDataScan
+from hydra_node.datasets.readers.batches.cells import ABSENT, CellError
+from hydra_node.datasets.readers.batches.rows import RowBatch, numbered, records_of
+from hydra_node.datasets.readers.parsing.formats import MAX_CLASSES
 from hydra_node.datasets.readers.profile import MAX_CATEGORIES, ColumnProfile, Fault
 from hydra_node.datasets.readers.sources import Source, open_source
-from hydra_node.datasets.readers.speech import transcripts
+from hydra_node.datasets.readers.table import conversion
+from hydra_node.datasets.readers.table.screening import PersonalDataScan
+from hydra_node.datasets.readers.table.selection import RowSelection
 from hydra_node.datasets.spelling import distinct_names, find_name, spelling_key
 from hydra_node.system import filesystem
 
@@ -49,6 +57,7 @@ _SHOWN = 30
 _SAMPLE_ROWS = 2000
 _FEW_NUMBERS = 20  # a column with more different numbers holds measurements, not codes
 _MAX_UNUSABLE_SHARE = 0.1
+_DECODED_CLIPS = 8  # at a time
 
 
 @contextmanager
@@ -113,12 +122,11 @@ class Table:
         self._source = source
         self.profiles: dict[str, ColumnProfile] = {}
         self._all_profiles: dict[str, ColumnProfile] = {}  # with empty ones for the dropped columns
-        self._skipped: Counter[tuple[str, str]] = Counter()  # the rows of each column and value in `skip_rows`
+        self._selection = RowSelection(self.name, options, self.report, pseudonyms)
         self.count = 0
         self._publishes = publishes
-        self._pseudonyms = pseudonyms
         self._screening: PersonalDataScan | None = None  # None if there is nothing left to decide
-        self._left_out: set[int] = set()  # the numbers of rows among `_plain_records`
+        self._left_out: set[int] = set()  # the numbers of rows among those that `_selection` leaves
         self._located_photos = 0
         self._optional: set[str] = set()  # the columns that --drop can omit: none, if other data decides them
 
@@ -128,26 +136,18 @@ class Table:
         """
         omitted = set(self.options.drop)
         self._screening = PersonalDataScan() if self._publishes else None
-        for row, where, record in self._records("scanned"):
-            for name, value in record.items():
-                if name not in self.profiles:
-                    if len(self.profiles) == MAX_COLUMNS:
-                        raise InvalidDataError(f"{where}: more than {MAX_COLUMNS:,} columns", remedy="use .npz")
-                    if name.encode(errors="replace").decode() != name:
-                        raise _invalid(where, name, "the name is not valid Unicode")
-                    self.profiles[name] = self._new_profile(name)
-                if name not in omitted:
-                    self._observe(row, where, name, value)
+        for numbers, batch in self._batches("scanned"):
+            self._observe(batch, numbers)
         if not self.count:
             raise InvalidDataError(f"{self.name} has no rows")
         if not self._left_out:
             self._all_profiles = self.profiles
         self.profiles = {name: each for name, each in self.profiles.items() if name not in omitted}
-        numbers = [each for each in self.profiles.values() if each.kind == "number"]
-        self.missing_spellings = {""}.union(*(each.placeholders for each in numbers))
-        self._has_decimal_commas = any("comma" in each.first for each in numbers)
+        numeric = [each for each in self.profiles.values() if each.kind == "number"]
+        self.missing_spellings = {""}.union(*(each.placeholders for each in numeric))
+        self._has_decimal_commas = any("comma" in each.first for each in numeric)
         self.report(f"read {self.count:,} row(s) from {self.name}")
-        for (name, value), count in self._skipped.items():
+        for (name, value), count in self._selection.skipped.items():
             self.report(f"left out {count:,} row(s) whose {name!r} is {value!r}")
 
     def screen(self, published: Mapping[str, Column]) -> None:
@@ -220,7 +220,9 @@ class Table:
         profile = self.profiles[name]
         is_complete = profile.counts["audio"] + profile.counts["image"] == self.count
         faults = {}
-        for row, where, record in () if is_complete and not profile.faults else self._records("checked"):
+        batches = () if is_complete and not profile.faults else self._batches("checked")
+        rows = (each for numbers, batch in batches for each in zip(numbers.tolist(), batch.records(), strict=True))
+        for row, (where, record) in rows:
             cell = record.get(name) or ""
             if fault := profile.faults.get(where):
                 faults[row] = Fault(f"{where}: {fault.reason}", fault.remedy)
@@ -237,7 +239,7 @@ class Table:
         self.scan()
 
     def _new_profile(self, name: str) -> ColumnProfile:
-        may_be_label = name.lower() in self._label_names
+        may_be_label = name.lower() in self._selection.label_names
         return ColumnProfile(MAX_CLASSES if may_be_label else MAX_CATEGORIES, self.options.keep_silent)
 
     def infer_columns(
@@ -310,9 +312,10 @@ class Table:
     def _sample(self, names: Sequence[str]) -> dict[str, list[str]]:
         """Return the values of some columns in up to about `_SAMPLE_ROWS` rows from all over the source."""
         # Every n-th row would miss the classes of a file in which they take turns.
-        chosen = set(random.Random(0).sample(range(self.count), min(self.count, _SAMPLE_ROWS)))
-        rows = (record for index, (_, _, record) in enumerate(self._records("sampled")) if index in chosen)
-        cells = [[values.to_name(record.get(name)) for name in names] for record in rows]
+        chosen = random.Random(0).sample(range(self.count), min(self.count, _SAMPLE_ROWS))
+        everything = numbered(batch for _, batch in self._batches("sampled"))
+        rows = records_of(batch.take(np.flatnonzero(np.isin(places, chosen))) for places, batch in everything)
+        cells = [[values.to_name(record.get(name)) for name in names] for _, record in rows]
         return {name: [row[index] for row in cells] for index, name in enumerate(names)}
 
     def _kept_names(self, kinds: Iterable[Kind]) -> list[str]:
@@ -391,25 +394,36 @@ class Table:
         `columns` maps the name of each source column to read to the column that it becomes. A cell that does not fit
         raises InvalidDataError.
         """
+        for places, batch in self._converted(columns):
+            rows = zip(*(each.to_list() for each in batch.values()), strict=True)
+            for where, row in zip(places, rows, strict=True):
+                yield where, dict(zip(batch, row, strict=True))
+
+    def batches(self, columns: Mapping[str, Column]) -> Iterator[dict[str, ColumnValues]]:
+        """Read the source again like `rows`, but yield the values of many rows at a time, by column."""
+        return (batch for _, batch in self._converted(columns))
+
+    def _converted(self, columns: Mapping[str, Column]) -> Iterator[tuple[Iterator[str], dict[str, ColumnValues]]]:
+        """Yield the locations and the typed values of each batch of rows."""
         self.screen(columns)
         for name, column in columns.items():
             self._check(name, column)
-        converters = {name: values.converter(self._as_written(name, column)) for name, column in columns.items()}
+        converters = {name: self._converter(name, column) for name, column in columns.items()}
+        batches = (batch for _, batch in self._batches("converted"))
+        if any(column.kind == "audio" for column in columns.values()):
+            batches = (part for batch in batches for part in batch.split(_DECODED_CLIPS))
         skipped = 0
-        for _, where, record in self._records("converted"):
-            row = {}
-            try:
-                for name, column in columns.items():
-                    row[column.name] = converters[name](self._cell(record, name, column))
-            except values.MissingLabelError as error:
-                if not self.options.skip_unlabeled:
-                    remedy = "label it, or pass --skip-unlabeled; rename a class that is called NaN or NULL"
-                    raise _invalid(where, name, error, remedy) from error
-                skipped += 1
-            except (ValueError, TypeError) as error:
-                raise _invalid(where, name, error, self._cell_remedy(name, columns[name], error)) from error
-            else:
-                yield where, row
+        for batch in batches:
+            converted = {n: conversion.convert(each, batch.column(n), converters[n]) for n, each in columns.items()}
+            kept, failure = conversion.usable_rows(converted, len(batch), skips_unlabeled=self.options.skip_unlabeled)
+            if len(kept):
+                typed = {columns[name].name: each.values.take(kept) for name, each in converted.items()}
+                yield map(batch.where, kept.tolist()), typed
+            if failure:
+                name, error = failure
+                remedy = self._cell_remedy(name, columns[name], error.reason)
+                raise _invalid(batch.where(error.row), name, error.reason, remedy) from error.reason
+            skipped += len(batch) - len(kept)
         if skipped:
             self.report(f"left out {skipped:,} row(s) without a label")
         if self._located_photos:
@@ -421,10 +435,12 @@ class Table:
         """
         if not self.lineage.origins:
             return Lineage(self.lineage.terms)
-        origins = dict(zip((where for where, _ in self._source), self.lineage.row_origins(), strict=False))
+        origins = dict(zip((where for where, _ in records_of(self._source)), self.lineage.row_origins(), strict=False))
         return Lineage.of(self.lineage.terms, (origins[where] for where in places))
 
     def _cell_remedy(self, name: str, column: Column, error: Exception) -> str:
+        if isinstance(error, values.MissingLabelError):
+            return "label it, or pass --skip-unlabeled; rename a class that is called NaN or NULL"
         if isinstance(error, values.NotANumberError):
             rewrite = "replace each such value with a plain number, or with an empty cell if it is missing"
             return ", ".join(filter(None, (rewrite, self._or_drop(name))))
@@ -467,13 +483,32 @@ class Table:
             )
             raise _invalid(self.name, name, reason, "convert the pixels to the range of the training data")
 
-    def _observe(self, row: int, where: str, name: str, value: Any) -> None:
-        try:
-            self.profiles[name].add(value, where)
-            if self._screening:
-                self._screening.add(row, where, name, value)
-        except (ValueError, TypeError, RecursionError) as error:
-            raise _invalid(where, name, error) from error
+    def _observe(self, batch: RowBatch, numbers: NDArray[np.intp]) -> None:
+        """Add a batch, whose rows have these `numbers`, to the profiles and to the search for personal data."""
+        errors = []
+        for name, cells in batch.columns.items():
+            if name not in self.profiles:
+                self._add_profile(name, batch)
+            if name in self.options.drop:
+                continue
+            try:
+                self.profiles[name].add(cells, batch.where)
+                if self._screening:
+                    self._screening.add(name, cells, numbers, batch.where)
+            except CellError as error:
+                errors.append((name, error))
+        if errors:
+            name, first = min(errors, key=lambda each: each[1].row)
+            raise _invalid(batch.where(first.row), name, first.reason) from first.reason
+
+    def _add_profile(self, name: str, batch: RowBatch) -> None:
+        is_unicode = name.encode(errors="replace").decode() == name
+        if len(self.profiles) == MAX_COLUMNS or not is_unicode:
+            where = next(where for where, record in batch.records() if name in record)
+            if is_unicode:
+                raise InvalidDataError(f"{where}: more than {MAX_COLUMNS:,} columns", remedy="use .npz")
+            raise _invalid(where, name, "the name is not valid Unicode")
+        self.profiles[name] = self._new_profile(name)
 
     def _without_position(self, cell: Any) -> Any:
         """Return a cell whose photos, at any depth, have no GPS position. Raises ValueError."""
@@ -488,23 +523,27 @@ class Table:
             self._located_photos += 1
         return cleaned
 
-    def _cell(self, record: dict[str, Any], name: str, column: Column) -> Any:
-        cell = record.get(name)
+    def _converter(self, name: str, column: Column) -> Callable[[Any], Any]:
+        """Return a function that converts a cell of the column `name`, or `ABSENT`, to the type of `column`."""
+        convert = values.converter(self._as_written(name, column))
+        return lambda cell: convert(None if cell is ABSENT else self._prepared(cell, name, column))
+
+    def _prepared(self, cell: Any, name: str, column: Column) -> Any:
         if self._publishes and (column.kind == "image" or column.role == "unused"):
             return self._without_position(cell)
         if cell is not None and column.kind == "category" and column.shape and column.role != "label":
             return self.profiles[name].usual_spelling(values.to_name(cell))  # a campaign takes new names as they come
-        if cell is None and name in record and column.kind == "text" and column.role != "unused":
+        if cell is None and column.kind == "text" and column.role != "unused":
             return ""  # exporters write an empty text as null
         return cell
 
-    def _records(self, action: str) -> Iterator[tuple[int, str, dict[str, Any]]]:
-        """Make one pass over the source, reporting its progress. Yield each row's number, location and record."""
+    def _batches(self, action: str) -> Iterator[tuple[NDArray[np.intp], RowBatch]]:
+        """Make one pass over the source, reporting its progress. Yield each batch after the numbers of its rows."""
         reported = time.monotonic()
         count = 0
-        kept = (each for each in enumerate(self._plain_records()) if each[0] not in self._left_out)
-        for count, (row, (where, record)) in enumerate(kept, 1):
-            yield row, where, record
+        for numbers, batch in numbered(self._selection.apply(self._source), without=self._left_out):
+            yield numbers, batch
+            count += len(batch)
             if time.monotonic() - reported > _PROGRESS_SECONDS:
                 self.report(f"{action} {count:,} rows")
                 reported = time.monotonic()
@@ -512,43 +551,9 @@ class Table:
             raise InvalidDataError(f"{self.name} changed while it was being read", remedy="try again")
         self.count = count
 
-    @cached_property
-    def _label_names(self) -> set[str]:
-        """The lowercase names of the columns that may hold labels."""
-        usual = chain(*column_roles.LABELS, *column_roles.POSSIBLE_LABELS)
-        return {self.options.label.lower(), *usual} - {self.options.completion.lower()}
-
-    def _plain_records(self) -> Records:
-        """Yield the records to read, with clean transcripts and without the names of speakers."""
-        cleaned = transcripts.clean(self._unskipped_records(), self.name, self.options, self.report)
-        return ((where, self._without_names(record)) for where, record in cleaned)
-
-    def _unskipped_records(self) -> Records:
-        """Yield the records that `options.skip_rows` leaves."""
-        skipped = [(name, value) for name, each in self.options.skipped_values().items() for value in sorted(each)]
-        self._skipped = Counter(dict.fromkeys(skipped, 0))
-        # Annotation tools write a single class as a list of one. But a target may be a text that looks like that.
-        listed = self._label_names - ({"target"} - {self.options.label.lower()})
-        for where, written in self._source:
-            try:
-                record = written | {n: values.without_list(written[n]) for n in written if n.lower() in listed}
-            except ValueError as error:
-                raise InvalidDataError(f"{where}: {error}") from error
-            if reasons := [(name, value) for name, value in skipped if _is_spelling(record.get(name), value)]:
-                self._skipped.update(reasons)
-            else:
-                yield where, record
-
-    def _without_names(self, record: dict[str, Any]) -> dict[str, Any]:
-        """Return a record with a pseudonym for its speaker. Without a recording, such a column may be a class."""
-        if self._pseudonyms is None or not any(isinstance(cell, values.Recording) for cell in record.values()):
-            return record
-        names = {column: values.to_name(record[column]) for column in filter(names_speakers, record)}
-        return record | {column: self._pseudonyms.conceal(name) for column, name in names.items() if name}
-
     def _require_skipped_rows(self) -> None:
         """A mistyped value would count as a decision about its flag, and the flagged rows would be trained on."""
-        for (name, value), count in self._skipped.items():
+        for (name, value), count in self._selection.skipped.items():
             if not count:
                 raise no_effect_error("--skip-rows", f"row whose {name!r} is {value!r}")
 
@@ -658,10 +663,6 @@ def _refuse_personal_names(columns: Collection[str]) -> None:
                 f"stopped before publishing personal data in the name of a column ({finding})",
                 remedy="add a header row, rename the column, or pass --personal-data keep to publish it for good",
             )
-
-
-def _is_spelling(cell: Any, name: str) -> bool:
-    return spelling_key(values.to_name(cell)) == spelling_key(name)
 
 
 def _natural_order(name: str) -> tuple[list[Any], str]:

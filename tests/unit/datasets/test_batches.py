@@ -1,0 +1,129 @@
+"""Reading by column gives what the rules for single cells and rows give, however a table is divided into batches."""
+
+import math
+import sys
+from itertools import product
+
+import numpy as np
+import pyarrow as pa
+import pytest
+
+from hydra_node.datasets import dates, sharded
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import personal_data, values
+from hydra_node.datasets.readers.batches import rows
+from hydra_node.datasets.readers.batches.cells import ColumnCells
+from hydra_node.datasets.readers.batches.texts import TextArray
+from hydra_node.datasets.readers.parsing import delimited, headers
+from hydra_node.datasets.readers.table.screening import PersonalDataScan
+from tests.support.ipfs.datasets import Memory, create, named_values, write_files
+
+
+def texts_of(cells):
+    return TextArray(pa.array(cells, pa.string())), np.ones(len(cells), np.bool_)
+
+
+def test_many_texts_are_parsed_like_single_ones():
+    parts = ["", "-", "+", "0", "12", "345", ".", ",", ".0", "e5", "E-400", " ", "\u00a0", "inf", "a", "১", "e\u0301"]
+    cells = ["".join(each) for each in product(parts, repeat=3)]
+    texts, everywhere = texts_of(cells)
+    names, numbers = texts.parse()
+    found = zip(names.pick(everywhere), (None if math.isnan(each) else each for each in numbers), strict=True)
+    assert list(found) == list(map(values.parse, cells))
+
+
+def test_blank_texts_are_those_that_python_strips():
+    cells = [chr(code) for code in range(0x3100)]
+    texts, everywhere = texts_of(cells)
+    assert texts.pick(texts.is_blank(everywhere)) == list(filter(str.isspace, map(chr, range(sys.maxunicode))))
+
+
+def test_no_date_is_overlooked_and_timestamps_keep_their_clock():
+    days = [
+        "2024-03-05",
+        "5/3/24",
+        "Tue, 5 MAR 2024",
+        "March 5th, 2024",
+        "2024-03",
+        "10-Mar",
+        "5 März 2024",
+        "5  may 24",
+    ]
+    cells = [day + time for day, time in product(days, ["", " 23:59:58", "T01:02:03.456+02:00", " at 3 pm", "x"])]
+    texts, everywhere = texts_of(cells)
+    passed_over = dates.DateTally()
+    for cell in texts.pick(~texts.may_be_dates(everywhere)):
+        passed_over.add(cell)
+    assert passed_over.days == passed_over.fragments == 0
+    is_iso, seconds = texts.iso_dates(everywhere)
+    assert seconds.tolist() == [dates.parse_date(each, dates.DateOrder.EVIDENT) for each in texts.pick(is_iso)]
+    assert len(seconds) == 3
+
+
+@pytest.mark.parametrize("heading", ["note", "phone", "latitude", "imei", "username"])
+def test_no_personal_data_is_overlooked(heading):
+    cells = ["7", "2025550100", "2025550100.0", "202-555-0100", "২০২-৫৫৫-০১০০", "4111111111111111", "a@b.org", "52.520"]
+    cells += ["52.52001, 13.40495", "00-1a-2b-3c-4d-5e", "490154203237518", "amani", "2024-03-05 12:00:00"]
+    scan = PersonalDataScan()
+    scan.add(heading, ColumnCells(cells), np.arange(len(cells)), str)
+    expected = {row for row, cell in enumerate(cells) if any(personal_data.search(cell.removesuffix(".0"), heading))}
+    assert scan.rows([heading]) == expected
+
+
+def outcome(path, **options):
+    try:
+        data, report = create(path, **options)
+    except InvalidDataError as error:
+        return str(error)
+    return data.cid, report
+
+
+LATE_LINES = {
+    '1.5,"it\'s, ""so""",yes': "read 61 row(s)",
+    '1.5,"two\nlines",yes': "read 61 row(s)",
+    "": "read 60 row(s)",
+    ", ,": "left out rows whose fields are all empty",
+    "x,town,label": "line 42: the header is repeated",
+    "# a, b, c": "line 42, column 'x'",
+    "1.5,Kano": "line 42: 2 fields",
+    '1.5,"Kano"!,no': "line 42: a quotation mark",
+    "<0.5,Kano,no": "line 42, column 'x'",
+    "1.5,Kano,": "line 42, column 'label'",
+    "1.5,a@b.org,no": "line 42 (e-mail address",
+    "\ufeff1.5,Kano,['no']": "read 61 row(s)",
+}
+
+
+@pytest.mark.parametrize("line", LATE_LINES)
+def test_blocks_of_lines_are_read_like_single_rows(tmp_path, monkeypatch, line):
+    towns = ["N'Djamena", "N’Djamena", "N’Djamena", "N'Djamena", "Kano"]
+    lines = [f"{n * 37 % 61 / 7},{towns[n % 5]},{('yes', 'no')[n % 2]}" for n in range(60)]
+    path = write_files(tmp_path, {"a.csv": "\r\n".join(["x,town,label", *lines[:40], line, *lines[40:]])})
+    at_once = outcome(path)
+    assert LATE_LINES[line] in str(at_once)
+    monkeypatch.setattr(headers, "MAX_TOP_ROWS", 25)
+    monkeypatch.setattr(delimited, "_COLUMN_CHARACTERS", 1)
+    monkeypatch.setattr(rows, "MAX_BYTES", 200)
+    assert outcome(path) == at_once
+
+
+def test_a_photo_is_loaded_although_no_earlier_batch_names_one(tmp_path, monkeypatch):
+    monkeypatch.setattr(rows, "MAX_BYTES", 1)
+    (tmp_path / "a.csv").write_text("image,label\n" + ",no\n" * 30 + "absent.png,yes\n")
+    assert "names files such as 'absent.png'" in outcome(tmp_path / "a.csv")
+
+
+def test_the_first_mistake_of_a_file_is_the_one_reported(tmp_path):
+    lines = [f"{n / 7},{n % 9 / 7},{'ab'[n % 2]}" for n in range(40)]
+    lines[10], lines[20], lines[30] = "1,1,", "1,late,a", "later,1,a"
+    path = write_files(tmp_path, {"a.csv": "\n".join(["x,z,label", *lines])})
+    assert "line 12, column 'label'" in outcome(path)
+    assert "line 22, column 'z'" in outcome(path, skip_unlabeled=True)
+
+
+def test_batches_and_single_rows_give_the_same_dataset(tmp_path, monkeypatch):
+    monkeypatch.setattr(sharded, "SHARD_BYTES", 1)
+    lines = (f"{'word ' * (n % 50)}{n},{'ab'[n % 2]}" for n in range(200))
+    data, _ = create(write_files(tmp_path, {"a.csv": "\n".join(["text,label", *lines])}))
+    assert named_values(data)["text"][199].endswith("word 199")
+    assert sharded.write(Memory(), data.columns, data, license_name="MIT") == data.cid
