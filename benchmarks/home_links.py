@@ -12,7 +12,7 @@ of which three offer UPnP. One trainer is killed when half of the steps are done
 quarters. Both return after the last step, for their pay. It needs two idle cores, nftables and miniupnpd.
 
 - `training` is the wall time from the start of the first step to the end of the last. For `simulated`, it is what
-  `support.swarm_time` predicts for the same job and the same departures.
+  `support.swarm_time` predicts for the same job, the same departures and as much relayed traffic.
 - `pause` is the time from the request until the trainer has left the job.
 - `relayed` is the bytes that any peer has relayed, over all that hosts have sent, both from the first step on.
   `relayed_download` is the bytes relayed before that, while connections were still finding their direct paths.
@@ -41,6 +41,7 @@ import asyncio
 import contextlib
 import itertools
 import json
+import math
 import os
 import signal
 import socket
@@ -57,8 +58,9 @@ from urllib.parse import urlsplit
 from rich.console import Console
 
 from benchmarks.allreduce import run
-from benchmarks.support import lockstep_swarm, result, swarm_time
+from benchmarks.support import result, swarm_time
 from benchmarks.support.utilization import StepTime, Work, step_time, utilization
+from benchmarks.support.virtual_crowd import Clips, Laptop
 from benchmarks.workers import WORKERS
 from examples.demo import workspace
 from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults, with_keys
@@ -70,7 +72,9 @@ from harness.homes import Home, Homes, Public, relayed_bytes
 from harness.networks import Link, Network, SlowLinks
 from harness.offline import offline_ipfs
 from harness.processes import receive
+from hydra_node.batching.packing import UNITS_PER_SAMPLE
 from hydra_node.compute.engine.profiler import build_model_within_memory
+from hydra_node.compute.engine.shares import SampleCosts
 from hydra_node.compute.engine.workload import ComputeTiming
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec, parse, vector_format
@@ -80,7 +84,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Topic
 from hydra_node.models.huggingface.base_model import locate
 from hydra_node.models.recipe import SMALL_SPEECH_MODEL
-from hydra_node.roles.sponsor.jobs.planning.crowd import MIN_SEATS, Crowd
+from hydra_node.roles.sponsor.jobs.planning.crowd import MIN_SEATS
 from hydra_node.system import allocator
 from hydra_node.system.processes import KILL
 
@@ -92,6 +96,7 @@ COUNT = len(TRAINERS)
 HOMES = tuple(Home(rate=20 * MBIT, upnp=index % 2 == 0) for index in range(6))
 HOMES_RTT = 0.04
 CPU_LIMIT = 0.2
+TIMED_CLIPS = 24
 KILLED, PAUSED = "trainer-5", "trainer-4"
 KILLED_AFTER, PAUSED_AFTER = 0.5, 0.75  # of the steps
 LORA_RANK = 8
@@ -138,7 +143,6 @@ class Trained(NamedTuple):
 
     Attributes:
         spec: As the planner made it.
-        samples_per_s: The speed of one core, as the planner measured it.
         samples: Those in certified steps.
         timings: For each step, those of its contributions by the trainer's host.
         seconds: From the start of the first step until a trainer has applied the last.
@@ -146,7 +150,6 @@ class Trained(NamedTuple):
     """
 
     spec: TrainingSpec
-    samples_per_s: float
     samples: int
     timings: list[dict[int, ComputeTiming]]
     seconds: float
@@ -265,7 +268,7 @@ async def run_job(
         )
         samples = sum(each.samples for each in accounts)
         seconds = finished_at[0] - started
-        return Trained(spec, plan["samples_per_s"], samples, timings, seconds, sum(sent) - download)
+        return Trained(spec, samples, timings, seconds, sum(sent) - download)
 
 
 async def leave_and_return(cluster: Cluster, steps: int) -> float:
@@ -314,25 +317,31 @@ def relayed_since(folder: Path, since: float) -> int:
     )
 
 
-def simulate_homes(folder: Path, trained: Trained) -> float:
-    """Return the seconds that the six homes should take, from the CPU time of the same job in this process."""
+def simulate_homes(folder: Path, trained: Trained, relayed_share: float) -> float:
+    """Return the seconds that the six homes should take, from the CPU time of a few steps' samples in this process."""
     spec = trained.spec
-    departures = [int(share * spec.steps) for share in (KILLED_AFTER, PAUSED_AFTER)]
-    present = [len(HOMES) - sum(step >= left_at for left_at in departures) for step in range(spec.steps)]
     with offline_ipfs(folder / SPONSOR) as ipfs:
         program = open_program(ipfs, spec)
         training, _ = open_samples(ipfs, program).split(spec)
-        model = build_model_within_memory(program)
-        model.gradient(training.draw_first(spec, spec.global_batch))  # loads the kernels
-        steps = list(lockstep_swarm.train(model, training, present))
-    crowd = Crowd("home", trained.samples_per_s)
-    return swarm_time.simulate(spec, crowd, steps, CHAIN_ID, cpu_limit=CPU_LIMIT).trained_at
+        model, costs = build_model_within_memory(program), SampleCosts.of(program)
+        assert costs is not None, "the clips differ in length"
+        timed = training.draw_first(spec, TIMED_CLIPS)
+        model.gradient(timed)  # loads the kernels, and plans each graph
+        started = time.thread_time()
+        model.gradient(timed)
+        seconds = (time.thread_time() - started) * UNITS_PER_SAMPLE / costs.at(((0, TIMED_CLIPS),)).sum()
+    departures = [int(share * spec.steps) for share in (PAUSED_AFTER, KILLED_AFTER)]
+    leaving = [math.inf] * (len(HOMES) - len(departures)) + departures
+    laptops = [Laptop(speed=CPU_LIMIT, leaves_at=step) for step in leaving]
+    clips = Clips(costs, float(seconds))
+    return swarm_time.simulate(spec, clips, laptops, "home", CHAIN_ID, relayed_share=relayed_share).trained
 
 
 def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> None:
     """Compare six homes with their simulation."""
     clips = recognizers.unpack(arguments.speech, folder / "speech").absolute() / "train"
-    defaults = (f"--data={clips}", "--epochs=1", f"--seed={arguments.seed}", f"--min-trainers={MIN_SEATS}")
+    defaults = [f"--data={clips}", "--epochs=1", f"--seed={arguments.seed}", f"--min-trainers={MIN_SEATS}"]
+    defaults.append(f"--model={arguments.speech_model}")
     os.environ["HYDRA_LOG"] = "info"  # at which peers log what they relay
     with Homes([*HOMES, Public(VALIDATOR.rate), Public()], rtt=HOMES_RTT) as network:
         limit = (f"--cpu-limit={CPU_LIMIT}", "--threads=1")
@@ -343,7 +352,7 @@ def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> No
     report.add("hydra", relayed=relayed / trained.sent, relayed_download=relayed_since(folder, 0.0) - relayed)
     report.add("hydra", training=trained.seconds, samples=trained.samples)
     note("simulating the same job")
-    report.add("simulated", training=simulate_homes(folder, trained))
+    report.add("simulated", training=simulate_homes(folder, trained, relayed / trained.sent))
 
 
 def run_unequal_links(folder: Path, arguments: argparse.Namespace, report: Report) -> None:
@@ -407,6 +416,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--case", choices=CASES, action="append", help="default: all")
     add("--model", default="sentence-transformers/all-MiniLM-L6-v2", help="hub name or folder, for lora")
     add("--data", type=Path, default=find(SUPPORT_REQUESTS), help="labeled texts, for lora")
+    add("--speech-model", default=SMALL_SPEECH_MODEL, help="for homes; with a larger one, the exchange hardly counts")
     add("--speech", type=Path, default=find(READ_SENTENCES), help="an archive as for benchmarks.recognizer, for homes")
     add("--text", type=Path, default=find(PLAYS), help="about 1 MB, for scratch")
     add("--spec", type=json.loads, default={}, help="a job file's [spec] table as JSON; for scratch")
@@ -433,7 +443,7 @@ def main() -> None:
     report = Report(arguments.json, arguments.seed)
     if not arguments.others and arguments.case != ["homes"]:
         report.details["absent"]["hivemind"] = "pass an interpreter that has it with --others"
-    for case, model in (("homes", SMALL_SPEECH_MODEL), ("lora", arguments.model)):
+    for case, model in (("homes", arguments.speech_model), ("lora", arguments.model)):
         if case in arguments.case:
             locate(model, note)
     os.environ["HF_HUB_OFFLINE"] = "1"  # the namespaces cannot reach the hub

@@ -204,7 +204,7 @@ class Swarm:
         # Without history a newcomer needs a snapshot, as it would late in a job.
         options = CollectiveOptions(history_bytes=0, grace=grace)
         context = ScaledContext(name, INCARNATION, SWARM, FakeKeys(name), options, job=job, policy=self._roster)
-        context.state_digest = _digest(0)
+        context.state_digest = state_digest(0)
         member = Member(context)
         machine = self.machines[name] = Machine(name, device, member, Link(device.up), Link(device.down))
         self.at(
@@ -361,12 +361,12 @@ class Swarm:
             case ev.Apply(committed):
                 machine.step = committed.step + 1
                 self._note(committed.record.contributors, committed.record.samples, committed.step)
-                event, seconds = ev.Applied(committed.step, _digest(committed.step + 1)), 0.0
+                event, seconds = ev.Applied(committed.step, state_digest(committed.step + 1)), 0.0
             case ev.RequestSnapshot():
                 event, seconds = ev.SnapshotTaken(machine.step, self._state), 0.0
             case ev.Restore(step, _):
                 machine.step = step
-                event, seconds = ev.Restored(step, _digest(step)), 0.0
+                event, seconds = ev.Restored(step, state_digest(step)), 0.0
             case ev.Send() | ev.Sum():
                 return
         machine.busy_until = max(machine.busy_until, self.now) + seconds
@@ -399,7 +399,7 @@ def name_of(place: int) -> str:
     return f"12D3KooW{place:044d}"
 
 
-def _digest(step: int) -> bytes:
+def state_digest(step: int) -> bytes:
     """Return the digest of the state before `step`."""
     return hashlib.sha256(step.to_bytes(8, "big")).digest()
 

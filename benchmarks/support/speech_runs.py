@@ -68,16 +68,14 @@ class SpeechRuns:
     planned: LocalPlan
 
     @classmethod
-    def open(cls, ipfs: IpfsClient, folder: Path, archive: Path, clips: int | None, request: dict) -> Self:
-        """Plan a job on the first `clips` of an archive, with these fields of a `request`, unless `folder` has one."""
+    def open(cls, ipfs: IpfsClient, folder: Path, archive: Path, clips: int | None, model: str) -> Self:
+        """Plan a job on the first `clips` of an archive, with this base `model`, unless `folder` has one."""
         record, unpacked = folder / "plan", folder / "data"
         if not record.exists():
             filesystem.discard(unpacked)
             train = recognizers.unpack(archive, unpacked) / "train"
             recognizers.keep_first(train, clips)
-            asked = JobRequest(
-                data=str(train), training=TrainingOptions(min_trainers=1, **request.pop("training")), **request
-            )
+            asked = JobRequest(model=model, data=str(train), training=TrainingOptions(min_trainers=1))
             started = time.process_time()
             made = plan(asked, JobInputs({str(train): str(train)}, []), ipfs, _ignore, publishes=False)
             count = len(recognizers.list_recordings(train).paths)

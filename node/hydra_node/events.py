@@ -255,6 +255,7 @@ class Plan(Event, frozen=True, kw_only=True):
         first_gradient: The digest of the first gradient, which is the same on every machine.
         gradient_check: The result of the comparison with PyTorch, with the `distance` between the gradients.
         samples_per_s: The training speed of one core of this machine, on which the estimated times rest.
+        core_speed: On a hosted network, that core's multiply-adds per second, to compare with `Computer.speed`.
         baseline: The best cheap model, if the task has one: its `method`, its `metric` and its cross-validated `score`.
         larger_models: For speech, the larger models by name, smallest first, with their time relative to this one's.
         variants: For speech, the usual ways to train on the data, with their `model`, `is_quick` and `relative_cost`.
@@ -278,6 +279,7 @@ class Plan(Event, frozen=True, kw_only=True):
     validation_samples: int
     micro_batch: int
     samples_per_s: float
+    core_speed: float = 0.0
     baseline: dict[str, Any] | None = None
     larger_models: dict[str, float] = {}
     variants: list[dict[str, Any]] = []

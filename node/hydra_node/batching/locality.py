@@ -46,7 +46,7 @@ def _gains(owners: IntArray, costs: FloatArray, shares: FloatArray, count: int, 
         return times * share
 
     own = costs[np.arange(len(owners)), owners]
-    loads, share = np.bincount(owners, own)[owners], shares[owners]
+    loads, share = np.bincount(owners, own).astype(np.float64)[owners], shares[owners]
     # Row i has what the owner of sample i gains by giving it away for each other sample.
     gains = penalty(loads, share)[:, None] - penalty((loads - own)[:, None] + costs[:, owners].T, share[:, None])
     is_last = np.bincount(owners[:count], minlength=len(shares))[owners[:count]] == 1

@@ -108,7 +108,9 @@ class Packer(WorkerIndexed):
         if items.by_worker is not None:
             is_barred = (items.missed_by[:, None] == workers) & (owners[:, None] != workers)
             owners = rebalance(owners, np.where(is_barred, _BARRED, items.by_worker), capacity)
-            loads = np.bincount(owners, items.by_worker[np.arange(len(owners)), owners], len(workers))
+            loads = np.bincount(owners, items.by_worker[np.arange(len(owners)), owners], len(workers)).astype(
+                np.float64
+            )
         return Packing(owners, np.rint(loads).astype(np.int64), (owners[..., None] == workers).sum(axis=-2))
 
     def record(self, items: StepSamples, packing: Packing) -> None:

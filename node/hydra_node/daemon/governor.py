@@ -65,6 +65,8 @@ class Governor:
         self._limits = source.defaults
         self.pause_reason = ""
         """Why the trainer should pause, as of the latest check, or "" if it may work."""
+        self.core_speed = 0.0
+        """The multiply-adds per second of one of this computer's cores, or 0 until they have been measured."""
         self._stage = ""
         self._has_job = False
         self._is_forbidden = False
@@ -104,8 +106,8 @@ class Governor:
             reason = self.pause_reason
             for own_words, plain_words in _FOR_THE_HOST.items():
                 reason = reason.replace(own_words, plain_words)
-        cores = self._limits.usable_threads
-        return [Computer("", is_tab=False, state=state, reason=reason[:MAX_TEXT_LENGTH], cores=cores)]
+        cores, speed = self._limits.usable_threads, self.core_speed * self._limits.cpu_limit
+        return [Computer("", is_tab=False, state=state, reason=reason[:MAX_TEXT_LENGTH], cores=cores, speed=speed)]
 
     @contextlib.asynccontextmanager
     async def enforce_limits(self, apply: Callable[[Limits], None]) -> AsyncIterator[None]:

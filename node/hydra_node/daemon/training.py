@@ -1,5 +1,6 @@
 """Starts a trainer for a client or the daemon: with its stake, under its owner's limits, and with progress messages."""
 
+import asyncio
 import time
 from dataclasses import dataclass, replace
 from functools import partial
@@ -20,7 +21,7 @@ from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.registration import require_open
 from hydra_node.protocol.terms import usual_stake
 from hydra_node.roles.participant.account import Amount, confirm_stake, positive_amount
-from hydra_node.roles.participant.computers import keep_host_informed
+from hydra_node.roles.participant.computers import core_speed, keep_host_informed
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.trainer.agent import train
 from hydra_node.roles.trainer.options import TrainerOptions
@@ -123,10 +124,15 @@ async def train_within(
         governor.observe(event)
         lines.report(event)
 
+    async def measure_speed() -> None:
+        if client.rpc.host_key is not None:  # only a host's sponsors learn it
+            governor.core_speed = await asyncio.to_thread(core_speed)
+
     async with governor.enforce_limits(apply):
         training = partial(train, host, client, governed, observe, lambda jobs: me.update(attending=tuple(jobs)))
         recovery = Recovery(host.directory, observe)
-        async with in_background(recovery.watch_disk(), keep_host_informed(session.endpoint(), governor.describe)):
+        reporting = keep_host_informed(session.endpoint(), governor.describe)
+        async with in_background(recovery.watch_disk(), measure_speed(), reporting):
             await retry_after_restore(partial(recovery.run, training))
 
 

@@ -251,10 +251,13 @@ class StartJob(PlanJob, tag="train"):
     model: Annotated[str, msgspec.Meta(pattern=rf"^({AUTO_MODEL}|openai/whisper-[\w-]+)$")] = AUTO_MODEL
     quick: bool = False
     epochs: float | None = None
+    is_here: bool = False
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
-        training = TrainingOptions(quick=self.quick, epochs=self.epochs, min_trainers=1)
-        return {"job": client.create_job(self._request(client, folder, self.model, training)).number}
+        request = self._request(client, folder, self.model, TrainingOptions(quick=self.quick, epochs=self.epochs))
+        if self.is_here:  # slower computers would only add an exchange to each step
+            request = dataclasses.replace(request, trainers=[client.address])
+        return {"job": client.create_job(request).number}
 
 
 class StartVolunteer(PageAction, tag="volunteer"):

@@ -9,6 +9,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+import joblib
 import msgspec
 from eth_utils.address import to_checksum_address
 
@@ -41,7 +42,7 @@ from hydra_node.protocol.campaigns.documents import download_policy, download_sc
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import claimed_for_data
-from hydra_node.roles.participant.computers import Computer
+from hydra_node.roles.participant.computers import Computer, ComputerState
 from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.roles.sponsor.job_choices import quick_and_overnight
@@ -171,7 +172,9 @@ def model_inputs(export: Path) -> dict[str, Any]:
     return {"inputs": inputs, "input_columns": with_role(recipe.columns, "input") if recipe else []}
 
 
-def describe_choices(status: TaskStatus | None, computers: Sequence[Computer]) -> list[dict[str, Any]]:
+def describe_choices(
+    status: TaskStatus | None, computers: Sequence[Computer], *, is_lent: bool
+) -> list[dict[str, Any]]:
     """Return the JSON of the two versions of a planned training job between which the dashboard lets the user choose.
 
     The first version takes about an hour. The second is the best that fits into a night, with more epochs or a larger
@@ -180,11 +183,14 @@ def describe_choices(status: TaskStatus | None, computers: Sequence[Computer]) -
     Args:
         status: The status of the task that plans the job. If it has no plan yet, the result is an empty list.
         computers: The network's computers. The times are estimated for those that are ready to train.
+        is_lent: Whether this computer has a trainer, and so is among the `computers`.
     """
     if status is None or "plan" not in status.result:
         return []
     plan = msgspec.convert(status.result["plan"], Plan)
-    return [each._asdict() for each in quick_and_overnight(plan, computers)]
+    # If it is the only one that is ready, a job that is reserved for it would only shut out those that come later.
+    has_others = sum(each.state is ComputerState.READY for each in computers) > is_lent
+    return [each._asdict() for each in quick_and_overnight(plan, computers, joblib.cpu_count() if has_others else 0)]
 
 
 def _status(view: ChainView, number: int) -> dict[str, Any]:

@@ -319,6 +319,7 @@ class RunningHost:
             greeting.NAMES: partial(self._names, key),
             greeting.RESOURCES: partial(self._resources, key),
             greeting.REPORT: partial(self._report, member),
+            greeting.PROBE: self._probe,
             greeting.COMPUTERS: partial(self._computers, key),
         }
         return Caller(api.methods() | own, budget)
@@ -353,6 +354,9 @@ class RunningHost:
     async def _report(self, sender: GroupMember, report: Computer) -> None:
         """Take a member's report. Like `_computers`, it is a coroutine so that only the event loop uses the reports."""
         self._reports.note(sender, report, time.time())
+
+    async def _probe(self, _padding: str) -> None:
+        """Answer at once, so that a member can time its link."""
 
     async def _computers(self, key: bytes) -> list[Computer]:
         """Tell a sponsor which computers could train. People have given their names to the host's owner alone."""

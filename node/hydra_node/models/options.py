@@ -61,7 +61,7 @@ class TrainingOptions(Options):
     validation_split: Annotated[float | None, Meta(ge=0, le=0.9)] = None
     """Fraction of the data to hold out. Default: a tenth. The content of a row decides whether it is held out."""
     min_trainers: Annotated[int | None, Meta(ge=1, le=64)] = None
-    """Number of trainers that the job needs to start. Default: 2, or 1 for speech on a hosted network."""
+    """Number of trainers that the job needs to start. Default: 2, or 1 on a hosted network."""
     seed: Annotated[int, Meta(ge=0, le=2**32)] = 1
     """Random seed for shuffling and dropout."""
     browsers: bool = False

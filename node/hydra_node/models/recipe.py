@@ -149,8 +149,17 @@ class Variant(msgspec.Struct, frozen=True, kw_only=True):
 
     def mean_cost(self, passes: float, machines: int = 1) -> float:
         """Return the mean `relative_cost` over some `passes`, in which each sample goes to one of some `machines`."""
-        first_times = min(passes, machines * (1 - (1 - 1 / machines) ** passes))
-        return float(self.relative_cost * (1 - self.frozen_share * (1 - first_times / passes)))
+        return self.relative_cost * cost_with_caches(self.frozen_share, passes, machines)
+
+
+def cost_with_caches(frozen_share: float, passes: float, machines: int) -> float:
+    """Return a sample's mean time over some `passes`, relative to the first, if `machines` cache the frozen layers.
+
+    `frozen_share` is those layers' part of the first time. A sample mostly returns to a machine that has had it, but
+    even shares take it to about 0.6 others in the course of a job.
+    """
+    first_times = min(passes, 1 + 0.6 * (1 - 1 / machines))
+    return 1 - frozen_share * (1 - first_times / passes)
 
 
 class PromptFormat(StrEnum):

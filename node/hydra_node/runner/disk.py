@@ -7,6 +7,7 @@ import contextlib
 import re
 import shutil
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Self
 
@@ -19,6 +20,7 @@ from hydra_node.ipfs.errors import NotPinnedError, StorageError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.store_client import StoreClient
+from hydra_node.runner import kept_weights
 from hydra_node.system import filesystem
 
 GRACE_SECONDS = 600.0  # for blocks that another download has not pinned yet
@@ -123,11 +125,12 @@ def require_room(store: BlockStore, needed: int, inputs: StoredInputs | None = N
     Raises:
         HydraError: There is not enough room even so.
     """
-    try:
-        _check_room(store, needed, inputs)
-    except HydraError:
-        store.gc(grace_seconds=GRACE_SECONDS)
-        _check_room(store, needed, inputs)
+    for make_room in (partial(store.gc, grace_seconds=GRACE_SECONDS), partial(kept_weights.release, store)):
+        with contextlib.suppress(HydraError):
+            _check_room(store, needed, inputs)
+            return
+        make_room()
+    _check_room(store, needed, inputs)
 
 
 def _check_room(store: BlockStore, needed: int, inputs: StoredInputs | None) -> None:
@@ -153,9 +156,11 @@ def _check_room(store: BlockStore, needed: int, inputs: StoredInputs | None) -> 
 def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
     """Delete a job's pinned inputs from the block store, and its files from the trainer's folder `training`.
 
-    Blocking, and safe to repeat after a crash.
+    Its frozen weights stay until another job's replace them, or their room is needed. Blocking, and safe to repeat
+    after a crash.
     """
     folder = training / f"job-{job_id}"
+    kept_weights.keep(store, job_id)
     tags.discard(store, lambda name: name.startswith(f"training/{job_id}/"))
     for path in folder.glob("*"):
         filesystem.discard(path)

@@ -30,12 +30,21 @@ def test_a_crowd_does_not_pay_for_a_tiny_model_between_homes(tmp_path: Path) -> 
     write_clips(tmp_path / "tones/test", range(100, 104))
     with tarfile.open(tmp_path / "tones.tar", "w") as archive:
         archive.add(tmp_path / "tones", "tones")
-    model = save_model("whisper", tmp_path / "model")
+    model = save_model("wav2vec2-bert", tmp_path / "model")
 
-    arguments = [str(tmp_path / "tones.tar"), f"--model={model}", f"--json={tmp_path / 'out.json'}"]
-    subprocess.run([sys.executable, "-m", "benchmarks.crowd", *arguments], check=True, cwd=Path(__file__).parents[3])
+    arguments = [str(tmp_path / "tones.tar"), f"--model={model}", "--clips=60", f"--json={tmp_path / 'out.json'}"]
 
-    rows = json.loads((tmp_path / "out.json").read_text())["rows"]
-    figures = {(row["case"], row["metric"]): row["median"] for row in rows if row["contender"] == "hydra"}
-    assert 0 < figures["homes", "speedup"] < min(1, figures["room", "speedup"])
+    def run() -> tuple[str, dict[tuple[str, str], float]]:
+        command = [sys.executable, "-m", "benchmarks.crowd", "--cases=homes", *arguments]
+        printed = subprocess.run(command, check=True, cwd=Path(__file__).parents[3], stdout=subprocess.PIPE, text=True)
+        rows = json.loads((tmp_path / "out.json").read_text())["rows"]
+        return printed.stdout, {
+            (row["case"], row["metric"]): row["median"] for row in rows if row["contender"] == "hydra"
+        }
+
+    printed, figures = run()
+    assert "validation loss" in printed
+    assert 0 < figures["homes", "speedup"] < 1 < figures["homes 10h", "speedup"] < 16 * figures["homes 10h", "worth"]
     assert figures["homes", "character_error"] > 0
+    printed, again = run()
+    assert "validation loss" not in printed and again == figures

@@ -47,13 +47,20 @@ def test_a_sponsor_sees_who_has_paused_before_and_while_the_job_waits(
         stack.callback(ann.volunteer.stop)
         ann.volunteer.start()
         assert until(sponsor, "Ann", ComputerState.READY).cores >= 1
+        measured = supervisor.poll(
+            lambda: next((each for each in sponsor.computers() if each.speed * each.uplink), None), 120
+        )
+        assert measured.speed > 1e8 and measured.round_trip < 1 and measured.uplink > 1e5
+        columns = ReadOptions(label="label")
+        plan = sponsor.plan_job(JobRequest(data=rows, model="mlp", columns=columns))
+        assert plan.spec["min_trainers"] == 1 and "with 1 computer ready now" in plan.message
+        assert "--local is at least as fast" in plan.message
         ann.volunteer.pause(hours=1)
         assert until(sponsor, "Ann", ComputerState.PAUSED).reason.startswith("paused by its owner until ")
         (listed,) = (each for each in host.network.members() if each.name == "Ann")
         assert listed.state == "paused" and "by its owner" in listed.reason
 
-        training = TrainingOptions(steps=20, min_trainers=1)
-        columns = ReadOptions(label="label")
+        training = TrainingOptions(steps=20)
         job = sponsor.create_job(JobRequest(data=rows, model="mlp", columns=columns, reward=200, training=training))
         (warning,) = (each.message for each in told if each.kind == "unserved")
         assert "Ann is paused (paused by its owner until " in warning and "is away (not volunteering" in warning

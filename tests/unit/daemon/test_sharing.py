@@ -16,7 +16,7 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.p2p.host import API_FILE, Host
-from hydra_node.runner import disk
+from hydra_node.runner import disk, kept_weights
 from hydra_node.session.node import ElectionCandidate
 from hydra_node.session.registry import Rank, processes, register, request_stop
 from tests.support.systems import WINDOWS
@@ -107,6 +107,47 @@ async def test_ended_job_frees_its_quota_and_spares_other_pins(tmp_path: Path) -
         disk.discard_job(host.store, tmp_path / "training", 7)
         disk.require_room(host.store, 40_000)
         assert host.store.has(own) and not host.store.has(inputs)
+
+
+async def test_the_last_jobs_frozen_weights_stay_until_their_room_is_needed(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(kept_weights, "MIN_BYTES", 5000)
+    async with Host.start(tmp_path / "node") as host:
+
+        def finish(job: int, weights: bytes):
+            (folder := tmp_path / str(job)).mkdir()
+            (folder / "frozen-00000.bin").write_bytes(weights)
+            (folder / "tokenizer.json").write_text(f"the words of job {job}")
+            program = host.ipfs.add(folder, pin=False)
+            host.ipfs.put_node(tags.node(f"training/{job}/program", program))
+            frozen, other = (each.cid for each in host.ipfs.ls(program, 2))
+            for _ in range(2):  # as after a crash
+                disk.discard_job(host.store, tmp_path / "node" / "training", job)
+            assert not host.store.has(other)
+            return frozen
+
+        sizes = {1: 9000, 2: 9001, 3: 9001, 4: 100}
+        first, second, _, small = [await asyncio.to_thread(finish, job, bytes(size)) for job, size in sizes.items()]
+        assert [host.store.has(each) for each in (first, second, small)] == [False, True, False]
+
+        host.store.read_quota = lambda: host.store.used_bytes() // 2 + 50_000
+        disk.require_room(host.store, 20_000)
+        assert host.store.has(second)
+        host.store.read_quota = lambda: 50_000
+        disk.require_room(host.store, 45_000)
+        assert not host.store.has(second)
+
+
+async def test_a_cache_gets_what_a_job_leaves_of_the_quota(tmp_path: Path) -> None:
+    async with Host.start(tmp_path) as host:
+        program, dataset = [await asyncio.to_thread(host.ipfs.add, bytes([n]) * 8192) for n in (0, 1)]
+        inputs, folder = disk.StoredInputs(program, dataset, 2 * 8192), disk.cache_folder(tmp_path / "training", 7)
+        host.store.read_quota = lambda: 100_000
+        room = disk.room_for_cache(host.store, folder, 60_000, inputs)
+        assert 30_000 < room <= 40_000
+        folder.mkdir(parents=True)
+        (folder / "entry").write_bytes(bytes(30_000))
+        assert disk.room_for_cache(host.store, folder, 60_000, inputs) == room
+        assert disk.room_for_cache(host.store, folder, 200_000, inputs) == 0
 
 
 async def test_inputs_of_a_job_that_was_never_joined_make_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -57,6 +57,14 @@ class Sampler:
             parts.append(self._permute(epoch, offsets))
         return np.concatenate(parts).astype(np.int64)
 
+    def at(self, positions: Indices) -> Indices:
+        """Return the dataset indices of the samples at arbitrary `positions` of the training order."""
+        epochs, offsets = np.divmod(positions, self.size)
+        indices = np.zeros(len(positions), np.int64)
+        for epoch in np.unique(epochs).tolist():
+            indices[epochs == epoch] = self._permute(epoch, offsets[epochs == epoch].astype(np.uint64))
+        return indices
+
     def permute(self, offsets: Indices) -> Indices:
         """Return the dataset indices of the samples at arbitrary positions (`offsets`) within the first epoch."""
         return self._permute(0, offsets.astype(np.uint64)).astype(np.int64)

@@ -74,11 +74,11 @@ class SampleCosts:
 
     def at(self, ranges: Ranges) -> FloatArray:
         """Return the cost of the sample at each position in `ranges` of the job's shuffled order."""
-        return self.units.draw(self.sampler, ranges).tensors["units"]
+        return self.units.take(self.indices(ranges)).tensors["units"]
 
     def indices(self, ranges: Ranges) -> Indices:
         """Return the index in the training split of the sample at each position in `ranges`."""
-        return np.concatenate([np.zeros(0, np.int64), *(self.sampler.indices(*part) for part in ranges)])
+        return self.sampler.at(_positions(ranges))
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,20 +141,14 @@ class SamplePlanner:
         costs, total = self._costs, self._batch.total
         if costs is None:  # members get consecutive ranges, in the same order and of about the same sizes as before
             return tuple((start + total, stop + total) for start, stop in ranges if start >= sampler_state.cursor)
-        start = (
-            sampler_state.cursor + total - count_positions((each.start, each.stop) for each in sampler_state.retries)
-        )
-        upcoming = ((start, min(start + total, len(costs.units))),)
-        self._guesses = {first: guess for first, guess in self._guesses.items() if first == sampler_state.cursor}
-        if not (self._holders and self._latest and sampler_state.cursor < start < len(costs.units)):
+        cursor = sampler_state.cursor
+        start = cursor + total - sum(each.stop - each.start for each in sampler_state.retries)
+        if not (self._holders and self._latest and cursor < start < len(costs.units)):
             return ()
-        peers = sorted(self._latest)
-        shares = np.array([round(float(costs.at(self._latest[each]).sum())) for each in peers])
-        items = StepSamples(costs.at(upcoming), np.full(count_positions(upcoming), NOBODY))
-        owners = Packer(shares.shape).pack(items, shares, np.zeros(len(peers), bool)).owners
-        guess = {each: _ranges(_positions(upcoming)[owners == index]) for index, each in enumerate(peers)}
-        self._guesses[start] = guess
-        return guess.get(peer, ())
+        if start not in self._guesses:
+            upcoming = ((start, min(start + total, len(costs.units))),)
+            self._guesses = {cursor: self._guesses.get(cursor, {}), start: _divide_like(self._latest, upcoming, costs)}
+        return self._guesses[start].get(peer, ())
 
     def note_prepared(self, peer: str, ranges: Ranges) -> None:
         """Note that `peer` has run the frozen layers for the samples at the positions `ranges`."""
@@ -191,6 +185,15 @@ class SamplePlanner:
         return np.where(
             self._holders.have(peers, costs.indices(ranges)), cached, cached * rest / (1 - costs.frozen_share)
         )
+
+
+def _divide_like(earlier: Mapping[str, Ranges], ranges: Ranges, costs: SampleCosts) -> dict[str, Ranges]:
+    """Divide the samples at `ranges` among peers, in proportion to the work in each peer's `earlier` share."""
+    peers = sorted(earlier)
+    shares = np.array([round(float(costs.at(earlier[each]).sum())) for each in peers])
+    items = StepSamples(costs.at(ranges), np.full(count_positions(ranges), NOBODY))
+    owners = Packer(shares.shape).pack(items, shares, np.zeros(len(peers), bool)).owners
+    return {each: _ranges(_positions(ranges)[owners == index]) for index, each in enumerate(peers)}
 
 
 def _positions(ranges: Ranges) -> IntArray:

@@ -7,6 +7,7 @@ An entry is encrypted with that key, and its file is named after a hash of the k
 means that nobody who lacks the sample can read the entry, so erasing a withdrawn recording needs no search here.
 """
 
+import contextlib
 import logging
 import math
 import os
@@ -62,9 +63,10 @@ class StateCache:
         file = self._file(key)
         try:
             entry = _DECODER.decode(SecretBox(key).decrypt(file.read_bytes()))
-            os.utime(file)
         except (OSError, CryptoError):
             return None
+        with contextlib.suppress(OSError):  # a sandbox may not set times, and its cache serves only one job
+            os.utime(file)
         return {name: np.frombuffer(data, dtype).astype(np.int32) for name, (dtype, data) in entry.items()}
 
     def put(self, key: bytes, arrays: Mapping[str, Array]) -> None:

@@ -55,17 +55,22 @@ function offerCampaigns(campaigns) {
   });
 }
 
-function choiceCard(name, choice, planned, plan) {
-  const { model, quick, epochs, passes, seconds, computers } = choice;
+function choiceCard(name, choice, planned, plan, ownTrainer) {
+  const { model, quick, epochs, passes, seconds, computers, is_here: isHere } = choice;
   const title = `${planned.title ?? "Job"}, ${name.toLowerCase()}`;
-  const start = () => startTask({ ...planned, action: "train", model, quick, epochs, title });
+  const start = async () => {
+    if (isHere && ownTrainer === "stopped") await startTask({ action: "volunteer" });
+    await startTask({ ...planned, action: "train", model, quick, epochs, title, is_here: isHere });
+  };
   const ready = computers === 1 ? "the one computer that is ready" : `the ${count(computers)} computers that are ready`;
   return h(
     "li",
     { class: "panel" },
     h("h3", {}, name),
     h("p", { class: "value" }, seconds < 60 ? "Under a minute" : `About ${duration(seconds)}`),
-    hint(computers > 0 ? `with ${ready}` : "on one processor core, once a computer is ready"),
+    isHere
+      ? hint("on this computer alone, which is as fast as all that are ready")
+      : hint(computers > 0 ? `with ${ready}` : "on one processor core, once a computer is ready"),
     paragraph(
       model === "auto" ? plan.spec.provenance.model?.split("/").at(-1) || "A small network" : model,
       quick && " with only its last layers trained",
@@ -75,7 +80,7 @@ function choiceCard(name, choice, planned, plan) {
   );
 }
 
-function planPanel(task, choices) {
+function planPanel(task, choices, ownTrainer) {
   const { plan } = task.result;
   const [quick, overnight] = choices;
   const helpers = plan.spec.browsers
@@ -96,8 +101,8 @@ function planPanel(task, choices) {
       ? h(
           "ul",
           { class: "choices" },
-          choiceCard("Quick", quick, task.action, plan),
-          choiceCard("Overnight", overnight, task.action, plan),
+          choiceCard("Quick", quick, task.action, plan, ownTrainer),
+          choiceCard("Overnight", overnight, task.action, plan, ownTrainer),
         )
       : hint("Estimating the time …"),
     disclosure(
@@ -119,7 +124,11 @@ export function train({ page, tasks, group }) {
   form.hidden = hasPlan; // it starts hidden, since it cannot be sent before it offers any data
   form.classList.toggle("starting", isAwaitingJob && task.action.action === "train");
   showFormTask(form, "train", task);
-  update("train-plan", [task, group?.choices], () => hasPlan && planPanel(task, group?.choices ?? []));
+  update(
+    "train-plan",
+    [task, group?.choices, group?.own_trainer],
+    () => hasPlan && planPanel(task, group?.choices ?? [], group?.own_trainer),
+  );
   update(
     "train-computers",
     [group?.computers, group?.own_trainer, tasks.volunteer],

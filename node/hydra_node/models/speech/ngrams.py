@@ -8,6 +8,7 @@ import math
 import unicodedata
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
+from functools import partial
 
 from hydra_node.models.exported.ctc_decoding import SPACE
 from hydra_node.models.speech.orthography import is_unspaced
@@ -17,22 +18,26 @@ MAX_CHARACTERS = 5_000_000
 _ORDERS = {100: 7, 600: 5}  # by the most letters of an alphabet and of a syllabary
 _ORDER_OF_CHARACTERS = 3
 _NEVER = -99
+_CLOSED_CHARACTERS, _CLOSED_DISCOUNT = 500, 0.02
 
 
 def arpa_lines(sentences: Iterable[str], letters: str) -> Iterator[str]:
     """Yield the lines of an ARPA file with the n-grams of some `sentences`, which consist of a model's `letters`.
 
-    A sentence that many people have read counts once.
+    A sentence that many people have read counts once. So few sentences that they cannot teach a language, such as the
+    ten digits, are taken for all that will be said, and leave little probability to other words.
     """
+    distinct = {f" {each} " for each in sentences if each}
+    estimate = partial(_contexts, is_closed=sum(map(len, distinct)) < _CLOSED_CHARACTERS)
     order = next((each for size, each in _ORDERS.items() if len(letters) <= size), _ORDER_OF_CHARACTERS)
-    counts = _count({f" {each} " for each in sentences if each}, order)
+    counts = _count(distinct, order)
     counts[0].update(dict.fromkeys(letters, 0))
     counts = list(filter(None, counts))
     yield "\\data\\\n"
     yield from (f"ngram {size}={len(each) + 3 * (size == 1)}\n" for size, each in enumerate(counts, 1))
 
     lower = {"": 1 / len(letters)}
-    discount, totals, backoffs = _contexts(counts[0])
+    discount, totals, backoffs = estimate(counts[0])
     for size, level in enumerate(counts, 1):
         yield f"\n\\{size}-grams:\n"
         if size == 1:
@@ -41,7 +46,7 @@ def arpa_lines(sentences: Iterable[str], letters: str) -> Iterator[str]:
             ngram: max(count - discount, 0) / totals[ngram[:-1]] + backoffs[ngram[:-1]] * lower[ngram[1:]]
             for ngram, count in level.items()
         }
-        discount, totals, backoffs = _contexts(counts[size] if size < len(counts) else Counter())
+        discount, totals, backoffs = estimate(counts[size] if size < len(counts) else Counter())
         for ngram in sorted(lower):
             backoff = f"\t{math.log10(backoffs[ngram]):.3f}" if ngram in backoffs else ""
             yield f"{math.log10(lower[ngram]):.3f}\t{' '.join(ngram.replace(' ', SPACE))}{backoff}\n"
@@ -58,10 +63,11 @@ def _count(sentences: Collection[str], order: int) -> list[Counter[str]]:
     return counts
 
 
-def _contexts(counts: Counter[str]) -> tuple[float, Counter[str], dict[str, float]]:
+def _contexts(counts: Counter[str], *, is_closed: bool) -> tuple[float, Counter[str], dict[str, float]]:
     """Return the discount for some n-grams, and for each of their contexts its total count and its backoff weight."""
     frequencies = Counter(counts.values())
     discount = min(0.95, max(0.5, frequencies[1] / max(1, frequencies[1] + 2 * frequencies[2])))
+    discount = _CLOSED_DISCOUNT if is_closed else discount
     totals = Counter[str]()
     for ngram, count in counts.items():
         totals[ngram[:-1]] += count

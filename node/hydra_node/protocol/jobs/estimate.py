@@ -68,7 +68,13 @@ class ResourceEstimate(NamedTuple):
 
 
 def estimate(
-    spec: TrainingSpec, terms: TrainingTerms | None, samples_per_s: float, input_bytes: int, validators: int
+    spec: TrainingSpec,
+    terms: TrainingTerms | None,
+    samples_per_s: float,
+    input_bytes: int,
+    validators: int,
+    *,
+    mean_cost: float = 1.0,
 ) -> ResourceEstimate:
     """Estimate a training job's duration, and the traffic and disk space of each of its trainers.
 
@@ -78,13 +84,14 @@ def estimate(
         samples_per_s: The throughput of one trainer.
         input_bytes: The size of the job's weights and data.
         validators: The number of validators that audit the job.
+        mean_cost: The part of a sample's time that remains on average, given the trainers' caches.
     """
     trainers = spec.min_trainers
     # Reduce-scatter and all-gather each send (n - 1) / n of the vector. Each validator fetches it from one trainer.
     vectors_per_step = (2 * (trainers - 1) + validators) / trainers
     upload = spec.steps * vectors_per_step * vector_format(spec).width
     traffic = input_bytes + upload
-    compute = spec.steps * step_seconds(spec, samples_per_s, trainers)
+    compute = spec.steps * step_seconds(spec, samples_per_s / mean_cost, trainers)
     if terms:  # trainers wait for validators that fall behind
         compute = max(compute, audit_seconds(spec, terms, samples_per_s, 1 / max(1, validators)))
     transfers = max(upload / spec.min_link_speed, spec.steps * relay_seconds(spec, trainers))

@@ -7,9 +7,12 @@ A report is only a member's word. It is shown to sponsors, and decides nothing a
 
 import asyncio
 import logging
+import time
+import timeit
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum, auto
+from functools import partial
 from typing import Annotated
 
 import msgspec
@@ -24,6 +27,7 @@ REPORT_SECONDS = 3.0
 MAX_TEXT_LENGTH = 160
 MAX_CORES = 1024
 MAX_NAMED = 6  # in one line, which must stay readable for a whole class
+_PROBE_BYTES, _PROBES, _MEASURE_SECONDS = 128 << 10, 3, 6 * 3600
 
 log = logging.getLogger(__name__)
 
@@ -47,6 +51,9 @@ class Computer:
         state: "ready", "training", "paused" or "away". A computer that still prepares for a job is ready.
         reason: A short phrase such as "on battery", or "" if there is nothing to add. The member can choose this text.
         cores: The number of threads with which it would compute, or 0 if it has never said so.
+        speed: The multiply-adds per second of each thread within its CPU limit, or 0 if it has not measured them.
+        round_trip: The seconds in which the host answers it, or 0 if it has not measured them.
+        uplink: The bytes per second that it can send to the host, or 0 if it has not measured them.
     """
 
     name: Annotated[str, Meta(max_length=MAX_TEXT_LENGTH)]
@@ -54,6 +61,9 @@ class Computer:
     state: ComputerState
     reason: Annotated[str, Meta(max_length=MAX_TEXT_LENGTH)]
     cores: Annotated[int, Meta(ge=0, le=MAX_CORES)]
+    speed: Annotated[float, Meta(ge=0, le=1e15)] = 0.0
+    round_trip: Annotated[float, Meta(ge=0, le=1e6)] = 0.0
+    uplink: Annotated[float, Meta(ge=0, le=1e15)] = 0.0
 
     def __str__(self) -> str:
         subject = f"{self.name}'s tab" if self.is_tab else self.name
@@ -73,6 +83,23 @@ def fetch_computers(rpc: Rpc) -> list[Computer]:
         raise HydraError("the host has sent an invalid list of computers", remedy="tell the host") from None
 
 
+def core_speed() -> float:
+    """Measure how many multiply-adds one core of this machine computes in a second of its own. Blocking."""
+    from hydra_node.compute.exact import devices  # imports the kernels
+
+    return devices.speed("cpu", time.thread_time)
+
+
+def measure_link(rpc: Rpc) -> tuple[float, float]:
+    """Return the seconds of a round trip to the host, and the bytes per second that can be sent to it. Blocking."""
+
+    def fastest(padding: str) -> float:
+        return min(timeit.repeat(partial(rpc.request, greeting.PROBE, padding), number=1, repeat=_PROBES))
+
+    round_trip = fastest("")
+    return round_trip, _PROBE_BYTES / max(fastest("0" * _PROBE_BYTES) - round_trip, 1e-3)
+
+
 async def keep_host_informed(url: str, describe: Callable[[], Sequence[Computer]]) -> None:
     """Send the host at `url` the states that `describe` returns, every few seconds, until the task is canceled.
 
@@ -80,11 +107,19 @@ async def keep_host_informed(url: str, describe: Callable[[], Sequence[Computer]
     """
     # The trainer's own connection waits out an outage, after which it would deliver a report that is hours old.
     rpc = Rpc(url, retry_timeout=0)
+    round_trip = uplink = 0.0
+    measure_at = 0.0
     while rpc.host_key is not None:
         try:
             for computer in describe():
-                await asyncio.to_thread(rpc.request, greeting.REPORT, msgspec.to_builtins(computer))
+                report = replace(computer, round_trip=round_trip, uplink=uplink)
+                await asyncio.to_thread(rpc.request, greeting.REPORT, msgspec.to_builtins(report))
+                # A laptop moves between networks. While it trains, a probe would disturb the job, and be too slow.
+                if computer.state is ComputerState.READY and not computer.is_tab and time.monotonic() >= measure_at:
+                    round_trip, uplink = await asyncio.to_thread(measure_link, rpc)
+                    measure_at = time.monotonic() + _MEASURE_SECONDS
         except HydraError as error:  # the trainer meets the same outage, and tells its owner
+            measure_at = 0.0
             log.debug("the host has not taken a report: %s", error)
         await asyncio.sleep(REPORT_SECONDS)
 

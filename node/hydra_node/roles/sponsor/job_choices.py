@@ -1,21 +1,22 @@
 """Turn a job's plan into two choices for the computers that are ready: a quick job, and one for a night.
 
 A plan states what its default model and passes would take. A choice is the same request with other values for
-`model`, `quick` and `epochs`. The time of a step follows the model of cost in `jobs.planning.crowd`.
+`model`, `quick` and `epochs`. `jobs.planning.forecast` estimates its time.
 """
 
 import math
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
 
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.events import Plan
-from hydra_node.models import phones
 from hydra_node.models.recipe import AUTO_MODEL, Variant
 from hydra_node.roles.participant.computers import Computer, ComputerState
-from hydra_node.roles.sponsor.jobs.planning.crowd import Crowd
+from hydra_node.roles.sponsor.jobs.planning.crowd import SHORT_JOB_SECONDS
+from hydra_node.roles.sponsor.jobs.planning.forecast import job_seconds
 
 QUICK_SECONDS = 3600
 NIGHT_SECONDS = 8 * 3600
@@ -41,6 +42,7 @@ class JobChoice(NamedTuple):
         passes: The passes over the data that result from `epochs`.
         seconds: The estimated time of the training, without the downloads before it and the scoring after it.
         computers: The number of computers and browser tabs that the estimate counts. With 0, it is for one core.
+        is_here: Whether the organizer's computer alone is to train, since it is as fast as all that are ready.
     """
 
     model: str
@@ -49,12 +51,14 @@ class JobChoice(NamedTuple):
     passes: float
     seconds: int
     computers: int
+    is_here: bool = False
 
 
-def quick_and_overnight(plan: Plan, computers: Sequence[Computer]) -> tuple[JobChoice, JobChoice]:
+def quick_and_overnight(plan: Plan, computers: Sequence[Computer], own_cores: int = 0) -> tuple[JobChoice, JobChoice]:
     """Return the planned job cut to about an hour, and the best job that fits into a night.
 
     Each makes at least one pass over the data, however long that takes. Only `computers` that are ready count.
+    Where the `own_cores` of the machine that has made the plan are as fast, and the job is not short, they train it.
     """
     spec = TrainingSpec.make(**plan.spec)
     passes = spec.steps * spec.global_batch / plan.train_samples
@@ -65,16 +69,22 @@ def quick_and_overnight(plan: Plan, computers: Sequence[Computer]) -> tuple[JobC
     def fit(variant: Variant, limit: int, most_passes: float) -> JobChoice:
         helpers = [each for each in ready if variant.fits_tabs or not each.is_tab]
 
-        def seconds(count: float) -> float:
-            cost = variant.mean_cost(count, max(1, len(helpers)))
-            return count * _job_seconds(spec, plan.samples_per_s / cost, helpers) / passes
+        def seconds_on(trainers: Sequence[Computer], count: float) -> float:
+            cost = variant.mean_cost(count, max(1, len(trainers)))
+            return count * job_seconds(spec, plan.samples_per_s / cost, plan.core_speed, trainers) / passes
 
         usual = passes * variant.relative_passes
+        own = [Computer("", is_tab=False, state=ComputerState.READY, reason="", cores=own_cores)]
+        is_here = bool(own_cores and helpers) and seconds_on(helpers, usual) >= max(
+            seconds_on(own, usual), SHORT_JOB_SECONDS
+        )
+        helpers = own if is_here else helpers
+        seconds = partial(seconds_on, helpers)
         options = [most_passes * usual, *range(math.ceil(most_passes * usual) - 1, 0, -1)]
         chosen = next((each for each in options if seconds(each) <= limit), options[-1])
         model = AUTO_MODEL if variant.model == planned.model else variant.model
         epochs = None if chosen == usual and model == AUTO_MODEL else round(chosen, 2)
-        return JobChoice(model, variant.is_quick, epochs, chosen, round(seconds(chosen)), len(helpers))
+        return JobChoice(model, variant.is_quick, epochs, chosen, round(seconds(chosen)), len(helpers), is_here)
 
     quick, best = next((each for each in variants if each.is_quick), planned), planned
     if ready and all(each.is_tab for each in ready) and not planned.fits_tabs:
@@ -84,14 +94,3 @@ def quick_and_overnight(plan: Plan, computers: Sequence[Computer]) -> tuple[JobC
         overnight = fit(quick, NIGHT_SECONDS, MAX_EXTRA_PASSES)
     # A quick speech job spends its time on the first pass, and would be poor without the others.
     return fit(quick, NIGHT_SECONDS if quick.is_quick else QUICK_SECONDS, 1), overnight
-
-
-def _job_seconds(spec: TrainingSpec, samples_per_s: float, computers: Sequence[Computer]) -> float:
-    """Estimate a job's time on some `computers`, each of whose cores computes `samples_per_s`."""
-    cores = sorted((each.cores for each in computers if not each.is_tab), reverse=True)
-    if tabs := sum(each.is_tab for each in computers):  # all tabs work for the host's page, which is one trainer
-        cores.insert(0, round(phones.speed_with_tabs(spec, samples_per_s, tabs) / samples_per_s))
-    seated = cores[: spec.seats] or [1]
-    busy_cores = min(max(1, sum(seated)), spec.global_batch)  # a core takes whole samples
-    crowd = Crowd("home", samples_per_s * busy_cores / len(seated), smallest_share=0)
-    return spec.steps * crowd.step_seconds(spec, len(seated))

@@ -23,6 +23,16 @@ def test_the_next_letters_probabilities_sum_to_one(context):
     assert sum(10 ** ngrams.log10(context + letter) for letter in LETTERS) == pytest.approx(1, abs=0.005)
 
 
+def test_a_few_words_are_taken_for_all_that_will_be_said():
+    symbols = ["", *" abn"]
+    heard = np.full((4, len(symbols)), 0.002)
+    heard[range(4), [2, 3, 0, 3]] = 0.99  # "abb", but the last "a" is only faintly heard
+    heard = np.concatenate([heard, [[0.99, 0, 0.01, 0, 0]]])
+    many = [" ".join(words) for words in itertools.product(["abba", "ab", "nabb", "ba"], repeat=3)]
+    found = [beam_search(heard, symbols, Ngrams(arpa_lines(each, LETTERS)), 0.45, 1) for each in (SENTENCES, many)]
+    assert found == ["abba", "abb"]
+
+
 def test_a_sentence_that_many_have_read_counts_once():
     assert list(arpa_lines(SENTENCES + SENTENCES[:1] * 30, LETTERS)) == list(arpa_lines(SENTENCES, LETTERS))
 

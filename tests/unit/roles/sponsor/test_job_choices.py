@@ -1,5 +1,7 @@
 """The quick and the overnight choice follow the computers that are ready."""
 
+from dataclasses import replace
+
 import msgspec
 
 from harness.specs import UNKNOWN_DIGEST
@@ -30,6 +32,7 @@ def speech_plan(clips: int) -> Plan:
         audit_rate=0.05,
     )
     figures = {"train_samples": clips, "validation_samples": 1, "micro_batch": 1, "samples_per_s": 0.5}
+    figures["core_speed"] = 1e10
     variants = [
         Variant(model="small", relative_cost=0.1, gigabytes=2, fits_tabs=True),
         Variant(is_quick=True, relative_cost=0.6, frozen_share=0.97, relative_passes=2, gigabytes=4),
@@ -58,3 +61,22 @@ def test_a_job_makes_a_whole_pass_however_long_that_takes() -> None:
     for choice in quick_and_overnight(speech_plan(40_000), []):
         assert (choice.model, choice.quick, choice.passes, choice.computers) == ("auto", True, 1, 0)
         assert choice.seconds > 0.6 * 80_000
+
+
+def test_the_time_follows_the_speeds_and_links_that_the_computers_have_measured() -> None:
+    def seconds(**measured: float) -> int:
+        return quick_and_overnight(speech_plan(2000), [replace(LAPTOP, **measured)] * 4)[0].seconds
+
+    near = {"round_trip": 0.002, "uplink": 1e8}
+    assert seconds() == seconds(speed=1e10)
+    assert 3 < seconds(speed=1e9, **near) / seconds(speed=4e9, **near) < 4
+    assert seconds(**near) < seconds(round_trip=0.05, uplink=2.5e6) < seconds(round_trip=0.05, uplink=1e5)
+
+
+def test_the_organizers_computer_trains_alone_if_that_is_as_fast_and_the_job_is_not_short() -> None:
+    def overnight(clips: int, speed: float):
+        return quick_and_overnight(speech_plan(clips), [replace(LAPTOP, speed=speed)] * 4, own_cores=4)[1]
+
+    assert (overnight(2000, 2e9).is_here, overnight(2000, 2e9).computers) == (True, 1)
+    assert (overnight(2000, 2e10).is_here, overnight(2000, 2e10).computers) == (False, 4)
+    assert not overnight(32, 2e9).is_here

@@ -22,6 +22,7 @@ from hydra_node.allreduce.options import CodecName
 from hydra_node.compute.spec import EngineSpec, MuonSpec, vector_format
 from hydra_node.models.hyperparameters import MAX_DEFAULT_BATCH, Defaults, Spec, apply_overrides, optimizer_fields
 from hydra_node.models.options import TrainingOptions
+from hydra_node.models.recipe import cost_with_caches
 from hydra_node.protocol.jobs import estimate
 
 CROWD_SEATS = 16
@@ -75,12 +76,18 @@ class Crowd(NamedTuple):
         smallest_share: The smallest part of a batch that is worth giving to one trainer, in samples of average cost.
             Dividing the batch further does not shorten a step. It is one micro-batch or, if that takes longer, the
             costliest sample of a typical batch.
+        uplink: The bytes per second that the slowest of them can send, if that has been measured.
     """
 
     links: LinkKind
     samples_per_s: float
     size: int = CROWD_SEATS
     smallest_share: float = 1.0
+    uplink: float = 0.0
+
+    def with_caches(self, frozen_share: float, passes: float) -> "Crowd":
+        """Return these trainers at their mean speed over some `passes`. See `cost_with_caches` for the arguments."""
+        return self._replace(samples_per_s=self.samples_per_s / cost_with_caches(frozen_share, passes, self.size))
 
     def plan(self, alone: Spec, defaults: Defaults, options: TrainingOptions, overrides: Mapping[str, Any]) -> Spec:
         """Adapt one machine's job to these trainers: its batch, steps, gradient format and number of trainers.
@@ -129,8 +136,9 @@ class Crowd(NamedTuple):
         """Estimate the seconds that so many `trainers` need to sum their gradients once over the network."""
         sent_bytes = 2 * vector_format(spec).width * (trainers - 1) / trainers
         if self.links == "lan":
-            return estimate.LAN_LATENCY_SECONDS + sent_bytes / estimate.LAN_SPEED
-        return estimate.LATENCY_SECONDS + max(sent_bytes / spec.min_link_speed, estimate.relay_seconds(spec, trainers))
+            return estimate.LAN_LATENCY_SECONDS + sent_bytes / (self.uplink or estimate.LAN_SPEED)
+        sending = sent_bytes / (self.uplink or spec.min_link_speed)
+        return estimate.LATENCY_SECONDS + max(sending, estimate.relay_seconds(spec, trainers))
 
     def _codecs(self, spec: EngineSpec) -> list[CodecName]:
         """Return the formats in which trainers on this network may send gradients, the most precise first."""

@@ -30,6 +30,7 @@ from hydra_node.models.recipe import (
     Variant,
 )
 from hydra_node.models.speech import recognizers
+from hydra_node.roles.participant.computers import core_speed
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.planning.crowd import CROWD_SEATS, Crowd, LinkKind, worth
 from hydra_node.roles.sponsor.jobs.planning.drafting import draft_request
@@ -71,6 +72,7 @@ class JobPlan(NamedTuple):
         free_model: For speech, the published model that the job has to beat, if it is not the job's base model.
         tab_bytes: For speech, the memory that the job takes in a browser's tab, or infinity if no tab has enough.
         predicted: The names of the columns that the model learns to predict.
+        core_speed: The multiply-adds per second of one core of this machine, as a `Computer` reports its own.
     """
 
     spec: TrainingSpec
@@ -91,6 +93,16 @@ class JobPlan(NamedTuple):
     free_model: str = ""
     tab_bytes: float = 0
     predicted: tuple[str, ...] = ()
+    core_speed: float = 0.0
+
+    @property
+    def passes(self) -> float:
+        """How often the job trains on an average sample."""
+        return self.spec.steps * self.spec.global_batch / self.train
+
+    def mean_cost(self, machines: int) -> float:
+        """Return a sample's mean time relative to its first, since `machines` keep the frozen layers' results."""
+        return next((each.mean_cost(self.passes, machines) for each in self.variants if each.is_planned), 1.0)
 
 
 @infrequent_garbage_collection()
@@ -164,15 +176,17 @@ def plan(
         # 4. Fit the batch, the passes, the codec and the seats to a crowd of that speed.
         size = min(len(inputs.trainers) or CROWD_SEATS, MAX_SEATS) if publishes else 1
         crowd = Crowd(request.links or default_links, speed, size, _smallest_share(program))
+        passes = program.spec.steps * program.spec.global_batch / len(train)
+        crowd = crowd.with_caches(next((each.frozen_share for each in variants if each.is_planned), 0), passes)
         chosen = crowd.plan(program.spec, defaults, options, request.spec)
         model.program = replace(program, spec=chosen)
         if "shares" not in request.spec and _is_batch_size_irrelevant(chosen, speed):
             chosen = chosen.replace(shares="equal")  # sizing could only give all work to the fastest trainer
 
-        # 5. Open a speech job to browsers if it suits them. On a hosted network, one trainer can start it.
+        # 5. Open a speech job to browsers if it suits them. On a hosted network, one trainer can start any job.
         tab_bytes = _tab_bytes(program, variants) if variants and publishes else 0
         chosen = chosen.replace(browsers=chosen.browsers or 0 < tab_bytes < math.inf)
-        if variants and is_hosted and not options.min_trainers:
+        if is_hosted and not options.min_trainers:
             chosen = chosen.replace(min_trainers=1)
 
         # 6. Build the spec from these parts.
@@ -202,6 +216,7 @@ def plan(
             free_model=speech.free_model(is_default=prepared.may_export_baseline) if speech else "",
             tab_bytes=tab_bytes,
             predicted=_predicted_columns(ipfs, spec.provenance.dataset),
+            core_speed=core_speed() if is_hosted else 0.0,
         )
 
 

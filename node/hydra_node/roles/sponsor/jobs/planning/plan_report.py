@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from datetime import timedelta
 from typing import Any
 
+import joblib
 import msgspec
 from rich.filesize import decimal
 
@@ -25,7 +26,9 @@ from hydra_node.protocol.jobs.certification_timing import describe_best_effort
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
 from hydra_node.protocol.jobs.estimate import LAN_SPEED, ResourceEstimate, estimate, fully_seated
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
+from hydra_node.roles.participant.computers import Computer, ComputerState, fetch_computers
 from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance
+from hydra_node.roles.sponsor.jobs.planning.forecast import job_seconds
 from hydra_node.roles.sponsor.jobs.planning.plan import DEFAULT_AUDIT_RATE, JobPlan
 from hydra_node.roles.sponsor.jobs.planning.price import Quote
 from hydra_node.roles.sponsor.jobs.request import JobRequest
@@ -57,7 +60,9 @@ def report_unpriced_plan(request: JobRequest, plan: JobPlan, report: Listener, r
     """
 
     def needs_of(spec: TrainingSpec) -> ResourceEstimate:
-        return estimate(spec, None, plan.samples_per_s, plan.input_bytes, validators=1)
+        return estimate(
+            spec, None, plan.samples_per_s, plan.input_bytes, validators=1, mean_cost=plan.mean_cost(spec.min_trainers)
+        )
 
     needs = needs_of(plan.spec)
     lines = _describe_training(request, plan, _describe_publicity(plan))
@@ -78,6 +83,8 @@ def report_priced_plan(client: ChainClient, request: JobRequest, plan: JobPlan, 
             report(Notice("warning: on a hosted network, an audit rate has an effect only if it is 0 or 1"))
     if plan.is_hosted:  # credits are no cost, and the host's validator takes any fee
         lines |= {"cost": "", "decline": ""}
+        if not plan.trainers:
+            lines |= _describe_ready_computers(plan, fetch_computers(client.rpc))
     if _may_stop_early(request, plan):
         notice = timedelta(seconds=client.escrow.limits().notice_seconds + price.offer.window)
         lines["stopping"] = (
@@ -120,6 +127,7 @@ def _report_plan(
         validation_samples=plan.validation.samples,
         micro_batch=plan.micro_batch,
         samples_per_s=plan.samples_per_s,
+        core_speed=plan.core_speed,
         baseline=msgspec.to_builtins(baseline),
         larger_models={
             each.model: each.relative_cost for each in plan.variants if each.model and each.relative_cost > 1
@@ -159,7 +167,7 @@ def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> di
     """Return the lines that hold wherever a job runs, by their labels."""
     spec = plan.spec
     check = plan.check
-    epochs = _passes(plan)
+    epochs = plan.passes
     lines = {
         "title": job_title(spec),
         "model": spec.provenance.description,
@@ -208,32 +216,42 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: Resour
     return lines
 
 
+def _describe_ready_computers(plan: JobPlan, computers: Sequence[Computer]) -> dict[str, str]:
+    """Return the lines on a hosted job's time with the `computers` that are ready, if any, and on this one alone."""
+    ready = [
+        each for each in computers if each.state is ComputerState.READY and (plan.spec.browsers or not each.is_tab)
+    ]
+    if not ready:
+        return {}
+    speed = plan.samples_per_s / plan.mean_cost(len(ready))
+    together = timedelta(seconds=math.ceil(job_seconds(plan.spec, speed, plan.core_speed, ready)))
+    cores = min(joblib.cpu_count(), math.ceil(plan.spec.global_batch / plan.micro_batch))
+    alone = _local_duration(plan, cores)
+    verdict = "--local is at least as fast as this job" if alone <= together else "with --local"
+    return {
+        "time": f"about {together} after the downloads, with {pluralize(len(ready), 'computer')} ready now",
+        "sizes": _describe_sizes(plan, together, len(ready)),
+        "local": f"about {alone} on {pluralize(cores, 'core')} of this machine: {verdict}",
+    }
+
+
 def _describe_sizes(plan: JobPlan, duration: timedelta, machines: int, download_seconds: float = 0) -> str:
     """Say what each way to train on some speech would take, given the planned job's `duration` on some `machines`."""
     training_seconds = max(0, duration.total_seconds() - download_seconds)
     sizes = []
     for variant in plan.variants:
-        work = variant.relative_passes * variant.mean_cost(variant.relative_passes * _passes(plan), machines)
+        work = variant.relative_passes * variant.mean_cost(variant.relative_passes * plan.passes, machines)
         download = download_seconds * (variant.relative_cost if variant.model else 1)  # a costlier model is larger
-        estimated = timedelta(seconds=round(download + training_seconds * work / _mean_cost(plan, machines)))
+        estimated = timedelta(seconds=round(download + training_seconds * work / plan.mean_cost(machines)))
         name = variant.model or ("--quick" if variant.is_quick else "the default job")
         sizes.append(f"{name} {estimated} in {variant.gigabytes} GB")
     return f"{', '.join(sizes)}; a longer job makes fewer errors" if sizes else ""
 
 
-def _passes(plan: JobPlan) -> float:
-    return plan.spec.steps * plan.spec.global_batch / plan.train
-
-
-def _mean_cost(plan: JobPlan, machines: int) -> float:
-    """Return the mean time of a sample relative to its first time, since `machines` keep the frozen layers' results."""
-    return next((each.mean_cost(_passes(plan), machines) for each in plan.variants if each.is_planned), 1.0)
-
-
 def _local_duration(plan: JobPlan, cores: int = 1) -> timedelta:
     """Return how long this machine would take for an equally good model, with the batch that suits it."""
     samples = plan.worth * plan.spec.steps * plan.spec.global_batch
-    return timedelta(seconds=math.ceil(samples * _mean_cost(plan, 1) / plan.samples_per_s / cores))
+    return timedelta(seconds=math.ceil(samples * plan.mean_cost(1) / plan.samples_per_s / cores))
 
 
 def _duration(plan: JobPlan, needs: ResourceEstimate) -> timedelta:

@@ -7,6 +7,7 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Listener, Notice
 from hydra_node.protocol.jobs import deterrence, estimate, pricing
@@ -123,9 +124,13 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
     clock = committee_timing(market.chain_id)
     certifying = estimate.certification_seconds(spec, terms, clock)
     pacing = None if is_best_effort(spec, clock) else terms  # without terms, an estimate leaves out the audits
+
+    def needs_of(each: TrainingSpec, mean_cost: float) -> ResourceEstimate:
+        found = estimate.estimate(each, pacing, samples_per_s, plan.input_bytes, market.validators, mean_cost=mean_cost)
+        return found.no_faster_than(certifying)
+
     needs, seated_needs = (
-        estimate.estimate(each, pacing, samples_per_s, plan.input_bytes, market.validators).no_faster_than(certifying)
-        for each in (spec, estimate.fully_seated(spec))
+        needs_of(each, plan.mean_cost(each.min_trainers)) for each in (spec, estimate.fully_seated(spec))
     )
     # The voting window must let a validator that is slower than this machine download the job and replay steps.
     audit_seconds = estimate.audit_window(spec, samples_per_s, plan.input_bytes)
@@ -136,7 +141,7 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
     ample = max(estimate.with_margin(audit_seconds, limits.max_window), min(demanded, limits.max_window))
     window = payment.window or default_window(client, ample)
     # The duration covers the time for trainers to find the job, and the training on the slowest links.
-    training_seconds = needs.slow_link_seconds
+    training_seconds = needs_of(spec, mean_cost=1).slow_link_seconds  # a trainer may have no room for a cache
     join_seconds = min(spare_seconds(client, JOIN_SECONDS), limits.max_duration // 2)
     working = join_seconds + estimate.with_margin(training_seconds, limits.max_duration - join_seconds)
     # Trainers stop a window before the deadline, which must be at most half of the duration.

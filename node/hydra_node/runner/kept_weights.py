@@ -1,0 +1,35 @@
+"""Keep the frozen weights of a trainer's last large job, so that the next job on the same model need not download them.
+
+A program stores its frozen weights in a fixed order, so two jobs on one base model share nearly all of those blocks.
+"""
+
+import contextlib
+
+from hydra_node.compute.engine.manifest import FROZEN_PREFIX
+from hydra_node.compute.inputs import MAX_PROGRAM_FILES
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import StorageError
+from hydra_node.ipfs.kubo.store_client import StoreClient
+
+MIN_BYTES = 16 * 10**6
+"""The size below which a job's frozen weights are not worth keeping, and do not replace those that are kept."""
+_TAG = "training/weights"
+
+
+def keep(store: BlockStore, job_id: int) -> None:
+    """Pin the frozen weights of a job whose program is still pinned, in place of any earlier ones. Blocking."""
+    ipfs = StoreClient(store)
+    pins = {pin: tags.read(store, pin) for pin in store.pins()}
+    programs = [content for name, content in pins.values() if name == f"training/{job_id}/program"]
+    with contextlib.suppress(StorageError):  # they are damaged, or the quota is used up; the next job downloads them
+        entries = [each for program in programs for each in ipfs.ls(program, MAX_PROGRAM_FILES)]
+        frozen = [each for each in entries if each.name.startswith(FROZEN_PREFIX)]
+        if sum(each.size for each in frozen) >= MIN_BYTES:
+            new = ipfs.put_node(tags.node(_TAG, ipfs.put_node([each.cid for each in frozen], pin=False)))
+            store.discard(*(pin for pin, (name, _) in pins.items() if name == _TAG and pin != new))
+
+
+def release(store: BlockStore) -> None:
+    """Delete the kept weights, apart from the blocks that something else pins. Blocking."""
+    tags.discard(store, lambda name: name == _TAG)
