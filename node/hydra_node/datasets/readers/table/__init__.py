@@ -395,8 +395,7 @@ class Table:
         raises InvalidDataError.
         """
         for places, batch in self._converted(columns):
-            rows = zip(*(each.to_list() for each in batch.values()), strict=True)
-            for where, row in zip(places, rows, strict=True):
+            for where, *row in zip(places, *(each.to_list() for each in batch.values()), strict=True):
                 yield where, dict(zip(batch, row, strict=True))
 
     def batches(self, columns: Mapping[str, Column]) -> Iterator[dict[str, ColumnValues]]:
