@@ -146,7 +146,7 @@ class _Request(msgspec.Struct):
 
 
 _Scalar = str | int | bool | None
-_Params = list[_Scalar | dict[str, _Scalar | list[str]]] | None
+_Params = list[_Scalar | dict[str, _Scalar | float | list[str]]] | None
 """The deepest parameters of any method. Other shapes are refused at their first byte, before they become objects."""
 
 

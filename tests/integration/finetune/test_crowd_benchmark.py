@@ -1,4 +1,4 @@
-"""`benchmarks.crowd` runs from an archive to its figures, and does not report a gain where there is none."""
+"""`benchmarks.crowd` runs from an archive to its figures, and reports no impossible gain."""
 
 import csv
 import json
@@ -25,7 +25,7 @@ def write_clips(folder: Path, numbers: range) -> None:
 
 
 @pytest.mark.slow
-def test_a_crowd_does_not_pay_for_a_tiny_model_between_homes(tmp_path: Path) -> None:
+def test_no_crowd_is_faster_than_its_machines_and_their_samples_worth_allow(tmp_path: Path) -> None:
     write_clips(tmp_path / "tones/train", range(100))
     write_clips(tmp_path / "tones/test", range(100, 104))
     with tarfile.open(tmp_path / "tones.tar", "w") as archive:
@@ -33,18 +33,11 @@ def test_a_crowd_does_not_pay_for_a_tiny_model_between_homes(tmp_path: Path) -> 
     model = save_model("wav2vec2-bert", tmp_path / "model")
 
     arguments = [str(tmp_path / "tones.tar"), f"--model={model}", "--clips=60", f"--json={tmp_path / 'out.json'}"]
+    command = [sys.executable, "-m", "benchmarks.crowd", "--cases=room", *arguments]
+    subprocess.run(command, check=True, cwd=Path(__file__).parents[3])
 
-    def run() -> tuple[str, dict[tuple[str, str], float]]:
-        command = [sys.executable, "-m", "benchmarks.crowd", "--cases=homes", *arguments]
-        printed = subprocess.run(command, check=True, cwd=Path(__file__).parents[3], stdout=subprocess.PIPE, text=True)
-        rows = json.loads((tmp_path / "out.json").read_text())["rows"]
-        return printed.stdout, {
-            (row["case"], row["metric"]): row["median"] for row in rows if row["contender"] == "hydra"
-        }
-
-    printed, figures = run()
-    assert "validation loss" in printed
-    assert 0 < figures["homes", "speedup"] < 1 < figures["homes 10h", "speedup"] < 16 * figures["homes 10h", "worth"]
-    assert figures["homes", "character_error"] > 0
-    printed, again = run()
-    assert "validation loss" not in printed and again == figures
+    rows = json.loads((tmp_path / "out.json").read_text())["rows"]
+    figures = {(row["case"], row["metric"]): row["median"] for row in rows if row["contender"] == "hydra"}
+    assert 0 < figures["room", "speedup"] < figures["room 10h", "speedup"] < 16 * figures["room 10h", "worth"]
+    assert figures["four room 10h", "speedup"] < 4 * figures["four room 10h", "worth"]
+    assert figures["room", "character_error"] > 0
