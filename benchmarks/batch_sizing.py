@@ -8,7 +8,9 @@ the estimator, the forecast of periodic load and every rule.
 
 The cases whose names begin with `speech_` or `table_` have the sizes of planned jobs, and no warmup. In those that end
 in `_owners`, machines of speeds 1:2:4:8 slow down while their owners use them, and leave and return. Clips differ in
-cost, so `equal` gives all trainers the same work. The oracle ignores micro-batches, and may split a clip.
+cost, so `equal` gives all trainers the same work. The oracle ignores micro-batches, and may split a clip. Those that begin
+with `recognizer_` are the default speech job on an hour of clips, which all contenders send where they are cached, and
+which the oracle has cached everywhere.
 
 The results hold under the simulator's assumptions. `python -m benchmarks.batch_processes` runs real trainers.
 """
@@ -33,18 +35,23 @@ from hydra_node.batching.water_filling import GlobalBatch
 
 MODE = result.Mode.LOCAL
 CONTENDERS = ("equal", "waterfill", "no_network", "rl")
+CLIPS = 1024
 RIVALS = ("equal", "waterfill", "no_network")
 
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """A simulated job. Its first `warmup` steps are not timed. With `clips`, its samples differ in cost."""
+    """A simulated job. Its first `warmup` steps are not timed. With `clips`, its samples differ in cost.
+
+    With a `frozen_share`, the job passes over `CLIPS` samples, and a worker saves that part of each that it has had.
+    """
 
     workers: int
     batch: GlobalBatch
     steps: int = 400
     warmup: int = 20
     clips: bool = False
+    frozen_share: float = 0.0
 
 
 HOMES = {
@@ -55,10 +62,11 @@ SPEECH, TABLE = (
     Size(16, GlobalBatch(64), steps=200, warmup=0, clips=True),
     Size(16, GlobalBatch(256, 4), steps=200, warmup=0),
 )
+RECOGNIZER = Size(16, GlobalBatch(32), steps=200, warmup=0, clips=True, frozen_share=0.3)
 JOBS = {
     f"{data}_{trainers}_{name}": (replace(scenario, per_sample=seconds), replace(size, workers=trainers))
     for name, scenario in HOMES.items()
-    for data, size, seconds in (("speech", SPEECH, 2.5), ("table", TABLE, 0.5))
+    for data, size, seconds in (("speech", SPEECH, 2.5), ("recognizer", RECOGNIZER, 0.7), ("table", TABLE, 0.5))
     for trainers in (4, 16)
 }
 
@@ -69,7 +77,7 @@ def draw_clips(count: int, rng: np.random.Generator) -> StepSamples:
     return StepSamples(UNITS_PER_SAMPLE * costs, np.full(count, NOBODY))
 
 
-def make_policy(contender: str, shape: tuple[int, int], weights: Weights) -> BatchPolicy:
+def make_policy(contender: str, shape: tuple[int, ...], weights: Weights) -> BatchPolicy:
     if contender == "no_network":
         return LearnedPolicy(shape, {name: np.zeros_like(value) for name, value in weights.items()})
     if contender == "rl":
@@ -81,6 +89,13 @@ def run(
     contender: str, scenarios: Mapping[str, Scenario], seeds: range, size: Size, weights: Weights
 ) -> dict[str, FloatArray]:
     """Return the mean step time relative to the oracle, by scenario and seed."""
+    if size.frozen_share:
+        return {
+            name: np.array(
+                [run_with_caches(make_policy(contender, (size.workers,), weights), each, seed, size) for seed in seeds]
+            )
+            for name, each in scenarios.items()
+        }
     episodes = [scenario for scenario in scenarios.values() for _ in seeds]
     batch = size.batch
     cluster = Cluster(episodes, [*seeds] * len(scenarios), size.workers, batch.total)
@@ -103,6 +118,28 @@ def run(
             spent += seconds
             least += costs.best_seconds(total)
     return dict(zip(scenarios, (spent / least).reshape(len(scenarios), len(seeds)), strict=True))
+
+
+def run_with_caches(policy: BatchPolicy, scenario: Scenario, seed: int, size: Size) -> float:
+    """Return the mean step time of one job relative to the oracle. Caches cannot be simulated for many jobs at once."""
+    total, rng = size.batch.total, np.random.default_rng(seed)
+    cluster = Cluster([scenario], [seed], size.workers, total)
+    units = UNITS_PER_SAMPLE * rng.gamma(6, 1 / 6, CLIPS)
+    order = np.concatenate([rng.permutation(CLIPS) for _ in range(1 + size.steps * total // CLIPS)])
+    is_cached = np.zeros((CLIPS, size.workers), bool)
+    spent = least = 0.0
+    for batch in order[: size.steps * total].reshape(size.steps, total):
+        costs = cluster.costs
+        by_worker = units[batch, None] / np.where(is_cached[batch], 1, 1 - size.frozen_share)
+        owners, loads, _ = policy.assign(StepSamples(units[batch], np.full(total, NOBODY), by_worker), costs.present[0])
+        is_cached[batch, owners] = True
+        computed = loads[None] / UNITS_PER_SAMPLE
+        seconds, seen = cluster.step(computed)
+        policy.observe(loads, seen.compute[0], seen.overhead[0], seen.send[0])
+        policy.proven.observe(loads, (costs.seconds(computed) - costs.send)[0])
+        spent += seconds[0]
+        least += costs.best_seconds(units[batch].sum() / UNITS_PER_SAMPLE)[0]
+    return spent / least
 
 
 def interval(values: FloatArray) -> tuple[float, float]:
@@ -132,9 +169,9 @@ def row(case: str, contender: str, metric: str, values: FloatArray) -> dict[str,
 def show(scenarios: list[str], contenders: list[str], ratios: dict[str, dict[str, FloatArray]]) -> None:
     """Print the means, and the paired ratios of `rl` to its baselines."""
     rivals = [rival for rival in RIVALS if rival in contenders and "rl" in contenders]
-    print(f"{'scenario':17}" + "".join(f"{name:>11}" for name in contenders) + "".join(f"   rl/{r:16}" for r in rivals))
+    print(f"{'scenario':22}" + "".join(f"{name:>11}" for name in contenders) + "".join(f"   rl/{r:16}" for r in rivals))
     for scenario in scenarios:
-        line = f"{scenario:17}" + "".join(f"{ratios[name][scenario].mean():11.3f}" for name in contenders)
+        line = f"{scenario:22}" + "".join(f"{ratios[name][scenario].mean():11.3f}" for name in contenders)
         for rival in rivals:
             paired = ratios["rl"][scenario] / ratios[rival][scenario]
             low, high = interval(paired)
