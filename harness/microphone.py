@@ -31,12 +31,12 @@ class Microphone:
     def flags(self) -> list[str]:
         return ["--use-fake-device-for-media-stream", f"--use-file-for-fake-audio-capture={self.file}%noloop"]
 
-    def record(self, page: Page, clip: audio.Clip) -> None:
-        """Tap the button that records, say `clip`, and tap it again."""
+    def record(self, page: Page, clip: audio.Clip, button: str = "#fields button") -> None:
+        """Tap the `button` that records, say `clip`, and tap it again."""
         spoken = np.pad(clip, PAUSE_SAMPLES)
         self.file.write_bytes(audio.encode(spoken))
         page.evaluate(WATCH)
-        page.locator("#fields button").first.tap()
+        page.locator(button).first.tap()
         stop = page.locator(".recording")
         stop.wait_for()
         # On a busy machine, the file plays more slowly than the clock runs.

@@ -26,6 +26,8 @@ _WITH_REFUSALS = (
     "gateway/data/*.py",
     "gateway/people/relayer.py",
     "gateway/people/listening.py",
+    "gateway/people/writing.py",
+    "collection/parts.py",
     "roles/contributor/admission.py",
 )
 """Modules whose errors reach a visitor."""

@@ -53,6 +53,9 @@ if TYPE_CHECKING:
     from hydra_node.client.submissions import Submission as Submission
     from hydra_node.client.volunteer import Volunteer as Volunteer
     from hydra_node.client.volunteer import VolunteerStatus as VolunteerStatus
+    from hydra_node.collection.parts import Part as Part
+    from hydra_node.collection.texts import TextState as TextState
+    from hydra_node.collection.texts import Transcript as Transcript
     from hydra_node.compute.exact.seeding import seeded as seeded
     from hydra_node.daemon.activity import Activity as Activity
     from hydra_node.daemon.activity import Earning as Earning

@@ -4,7 +4,8 @@ import secrets
 
 import numpy as np
 
-from hydra_node.collection.entries import NextRound, Terms
+from hydra_node.collection import files, parts
+from hydra_node.collection.entries import Archived, ArchivePart, NextRound, Terms
 from hydra_node.collection.folder import Collection, Collections
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
@@ -47,6 +48,16 @@ def give_all(collection, texts, person="ada", **options):
 def give(collection, text, person="ada", **options):
     upload, [item] = give_all(collection, [text], person, **options)
     return upload, item
+
+
+def add_archive(collection, count, name="story.wav"):
+    """Add a recording of the organizer's with so many short parts, and return their clips."""
+    random = np.random.default_rng(list(name.encode()))
+    encoded = dict(files.encode_clip(random.integers(-9000, 9000, 800, dtype=np.int16)) for _ in range(count))
+    cut = tuple(ArchivePart(clip, start, start + 0.05) for start, clip in enumerate(encoded))
+    key, source = parts.new_key(collection.state), f"recording-{name}"
+    parts.add_parts(collection, [Archived(key=key, name=name, source=source, parts=cut, is_whole=True)], encoded)
+    return list(encoded)
 
 
 def contents(collection: Collection) -> list[Item]:

@@ -1,7 +1,9 @@
 """`Campaign`, the object with which Python code follows a data campaign, submits to it and exports its dataset."""
 
+from dataclasses import replace
 from pathlib import Path
 
+from hydra_node.client.collections import HostedCollection
 from hydra_node.client.datasets import Dataset
 from hydra_node.client.escrow import EscrowHandle
 from hydra_node.client.submissions import Submission
@@ -13,10 +15,15 @@ from hydra_node.protocol.campaigns.budget_queue import expire_overdue
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 from hydra_node.roles.contributor import workflow
 from hydra_node.roles.participant import kubo
+from hydra_node.roles.participant.own_host import own_collections
 from hydra_node.roles.participant.status import CampaignStatus, campaign_status
 from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns import follow, invitations
+from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
+from hydra_node.session.session import Session
+from hydra_node.system import extras
+from hydra_node.system.options import require_type
 
 
 class Campaign(EscrowHandle[Dataset]):
@@ -122,3 +129,27 @@ class Campaign(EscrowHandle[Dataset]):
 
     async def _follow(self, report: Listener) -> Dataset:
         return Dataset(self._session, str(await follow.follow_collection(self._session, report, self.number)))
+
+
+def create_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> Campaign:
+    """Open a campaign, or a collection for an archive. `Client.create_campaign` describes the arguments."""
+    from hydra_node.roles.sponsor.campaigns.create import open_campaign, open_for_archive
+    from hydra_node.roles.sponsor.campaigns.prompts import ArchiveAsPromptsError
+
+    require_type("request", request, CampaignRequest)
+    if not request.archive:
+        try:
+            return Campaign(session, open_campaign(session, request, wait=wait))
+        except ArchiveAsPromptsError as error:
+            is_local = isinstance(request.prompts, str | Path) and Path(request.prompts).expanduser().exists()
+            if not (is_local and own_collections(session.config.home, session.host_key)):
+                raise
+            session.note(f"taking the prompts as an archive, since {error.what}")
+            request = replace(request, archive=str(request.prompts), prompts="", hours=None, items=None)
+    extras.require("sponsor")
+    from hydra_node.transcription.collecting import check_archive
+
+    check_archive([Path(request.archive).expanduser()], request.columns.tier)
+    collection = open_for_archive(session, request)
+    HostedCollection(session, collection, collection.number).add_recordings(request.archive, tiers=request.columns.tier)
+    return Campaign(session, collection.number)

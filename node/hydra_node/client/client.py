@@ -363,6 +363,7 @@ class Client:
         format: str = "eaf",  # noqa: A002  as the command's option is called
         tiers: Sequence[str] = (),
         threads: int | None = None,
+        ray: str = "",
     ) -> list[Path]:
         """Draft the transcripts of recordings of any length on this machine, and return the file of each.
 
@@ -376,6 +377,7 @@ class Client:
             format: "eaf", "textgrid", "srt", "vtt", "csv" or "txt".
             tiers: The tiers of an .eaf file to fill. Default: those that are meant for its transcript.
             threads: The CPU threads that compute. Default: one for each core.
+            ray: Address of a trusted Ray cluster that runs the model instead, such as "auto". It gets the sound.
 
         Raises:
             InvalidDataError: A recording cannot be read. The drafts of all others have been written.
@@ -384,7 +386,7 @@ class Client:
         from hydra_node.client.transcribing import request_for, transcribe
 
         request = request_for(files, out, format, tiers, threads)
-        return transcribe(self.session, request, self.job(model) if isinstance(model, int) else model)
+        return transcribe(self.session, request, self.job(model) if isinstance(model, int) else model, ray)
 
     def jobs(self) -> list[JobListing]:
         """List the chain's training jobs, oldest first."""
@@ -454,10 +456,9 @@ class Client:
             wait: Whether to follow the campaign to its end in this process instead.
         """
         self._require_permission_to_sponsor()
-        from hydra_node.client.campaigns import Campaign
-        from hydra_node.roles.sponsor.campaigns.create import open_campaign
+        from hydra_node.client.campaigns import create_campaign
 
-        return Campaign(self.session, open_campaign(self.session, request, wait=wait))
+        return create_campaign(self.session, request, wait=wait)
 
     def campaign(self, number: int) -> Campaign:
         """Return a handle for the campaign with this number, whoever created it. Raises NoSuchJobError."""

@@ -1,10 +1,23 @@
 """`HostedCollection`, with which the owner of a hosted network changes, reopens and reviews what it collects."""
 
+import hashlib
 from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
+import joblib
+import numpy as np
+
+from hydra_node.client.jobs import Job
+from hydra_node.client.transcribing import model_folder, parse_format, run_resumable
+from hydra_node.collection import parts
 from hydra_node.collection.folder import Collection
+from hydra_node.collection.parts import Part
+from hydra_node.collection.texts import ORGANIZER
+from hydra_node.datasets import audio
+from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.roles.participant.own_host import readable_collections
@@ -13,7 +26,10 @@ from hydra_node.roles.sponsor.campaigns import continuing, editing, follow
 from hydra_node.roles.sponsor.campaigns.editing import Sentence
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.session.session import Session
+from hydra_node.system import extras
 from hydra_node.system.options import require_type
+
+MAX_CONSENT_SECONDS = 120
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -141,9 +157,114 @@ class HostedCollection:
         self._session.confirm(f"Erase the withdrawn items of collection {self.number} for good?")
         self._collection.erase_withdrawn()
 
+    def add_recordings(self, *files: str | Path, tiers: Sequence[str] = ()) -> int:
+        """Cut your own recordings at their pauses, and let every confirmed person hear and write down the parts.
+
+        Recordings that the collection has already are skipped, and after an interruption an equal call resumes.
+
+        Args:
+            *files: Recordings or videos of any length, or folders or zip files of them. Of a recording with an .eaf
+                file, only the empty segments are added. The texts in a table of recordings become drafts.
+            tiers: The tiers of an .eaf file to fill. Default: those that are meant for its transcript.
+
+        Returns:
+            The number of new parts.
+
+        Raises:
+            HydraError: The collection is not one of speech, or no recording can be read.
+        """
+        self._require_speech()
+        from hydra_node.transcription.collecting import add_recordings
+
+        if not files:
+            raise InvalidOptionError("no recording is named", expected="files or folders")
+        paths, named = [Path(each).expanduser() for each in files], [tiers] if isinstance(tiers, str) else tiers
+        return run_resumable(self._session, partial(add_recordings, self._collection, paths, named))
+
+    def draft(self, model: Job | int | str | Path, *, threads: int | None = None) -> int:
+        """Let a model draft the parts that wait for a text, in place of another model's drafts. Return their number.
+
+        People then get the least certain drafts first. After an interruption, an equal call resumes.
+
+        Args:
+            model: A finished speech job, or its exported folder.
+            threads: The CPU threads that compute. Default: one for each core.
+        """
+        self._require_speech()
+        from hydra_node.transcription.collecting import draft_parts
+
+        chosen = Job(self._session, model) if isinstance(model, int) else model
+        with ExitStack() as stack:
+            folder = model_folder(chosen, stack)
+            name = f"job {chosen.number}" if isinstance(chosen, Job) else _name_of_folder(folder())
+            work = partial(draft_parts, self._collection, folder, name, threads or joblib.cpu_count())
+            return run_resumable(self._session, work)
+
+    def parts(self) -> list[Part]:
+        """Return the recordings that came without a text, or that a listener has corrected, with their texts."""
+        return parts.list_parts(self._collection.state)
+
+    def settle(self, clip: str, text: str) -> None:
+        """Decide on the `text` of the part with this `Part.clip`, whatever people have written. "" leaves it out."""
+        require_type("text", text, str)
+        parts.write_texts(self._collection, clip, {ORGANIZER: text})
+
+    def save_transcripts(self, out: str | Path, *, format: str = "eaf") -> list[Path]:  # noqa: A002  as the option
+        """Write the annotation file of each of your own recordings, with what people have checked, and return them.
+
+        Args:
+            out: A new folder.
+            format: "eaf", "textgrid", "srt", "vtt", "csv" or "txt". A recording that came with an .eaf file always
+                gets a copy of that.
+        """
+        self._require_speech()
+        from hydra_node.transcription.corrected import write_transcripts
+
+        return write_transcripts(self._collection, Path(out).expanduser(), parse_format(format))
+
+    def remove_recording(self, name: str) -> None:
+        """Erase the parts of your own recordings with this `Part.recording`, and their texts. This cannot be undone.
+
+        It is a withdrawal like any other, so it also reaches the jobs and prepared downloads that hold the parts.
+        """
+        keys = [key for key, each in list(self._collection.state.texts.recordings.items()) if each.name == name]
+        if not keys:
+            remedy = f"see: hydra-node collection recordings {self.number}"
+            raise HydraError(f"collection {self.number} has no recording {name!r}", remedy=remedy)
+        self._session.confirm(f"Erase {name!r} from collection {self.number}, with all that people have written of it?")
+        for key in keys:
+            parts.remove_recording(self._collection, key)
+
+    def set_spoken_consent(self, file: str | Path) -> None:
+        """Let people who do not read hear what they agree to, from a recording of at most two minutes."""
+        extras.require("sponsor")
+        from hydra_node.transcription.pieces import RecordingStream, SoundWindow
+
+        sound, limit = RecordingStream(Path(file).expanduser()), MAX_CONSENT_SECONDS * audio.SAMPLE_RATE
+        waveform = SoundWindow(sound.blocks()).read(0, limit + 1)
+        if sound.error:
+            raise InvalidDataError(f"{sound.file.name}: {sound.error.what}", remedy=sound.error.remedy)
+        if not 0 < len(waveform) <= limit:
+            raise InvalidDataError(
+                f"{sound.file.name} does not last 1 to {MAX_CONSENT_SECONDS} seconds", remedy="record it again"
+            )
+        parts.set_spoken_consent(self._collection, np.rint(waveform * audio.FULL_SCALE).astype(np.int16))
+
+    def _require_speech(self) -> None:
+        extras.require("sponsor")
+        if self._collection.terms.recording_column is None:
+            remedy = "to begin one for your recordings: hydra-node campaign create --archive FOLDER"
+            raise HydraError(f"collection {self.number} is not one of speech", remedy=remedy)
+
     def as_source(self) -> str:
         """Return the name of the collection's data on the command line, such as "campaign:1"."""
         return f"campaign:{self.number}"
+
+
+def _name_of_folder(model: Path) -> str:
+    """Return what a collection's record calls an exported model. Its card names its weights, and so tells two apart."""
+    described = b"".join(file.read_bytes() for file in sorted(model.glob("*")) if file.suffix in (".json", ".md"))
+    return f"{model.resolve().name} {hashlib.sha256(described).hexdigest()[:8]}"
 
 
 def list_collections(session: Session) -> list[HostedCollection]:

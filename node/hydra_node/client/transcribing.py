@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import joblib
 
@@ -24,6 +25,15 @@ if TYPE_CHECKING:
     from hydra_node.session.session import Session
     from hydra_node.transcription.archive import TranscriptionRequest
 
+T = TypeVar("T")
+
+
+def parse_format(form: str) -> TranscriptFormat:
+    """Return the format with this name, in any case. Raises InvalidOptionError."""
+    if form.lower() not in tuple(TranscriptFormat):
+        raise InvalidOptionError(f"invalid --format {form!r}", expected=", ".join(TranscriptFormat))
+    return TranscriptFormat(form.lower())
+
 
 def request_for(
     files: Sequence[str | Path], out: str | Path, form: str, tiers: Sequence[str], threads: int | None
@@ -34,37 +44,54 @@ def request_for(
 
     for each in (*files, out):
         require_type("a file or folder", each, str | Path)
-    if form.lower() not in tuple(TranscriptFormat):
-        raise InvalidOptionError(f"invalid --format {form!r}", expected=", ".join(TranscriptFormat))
     folder = Path(out).expanduser()
     if not files or folder.is_file():
         raise InvalidOptionError(f"--out {out} is a file" if files else "no recording is named", expected="a folder")
     return TranscriptionRequest(
         paths=[Path(each).expanduser() for each in files],
         out=folder,
-        form=TranscriptFormat(form.lower()),
+        form=parse_format(form),
         tiers=[tiers] if isinstance(tiers, str) else tiers,
         threads=threads or joblib.cpu_count(),
     )
 
 
-def transcribe(session: Session, request: TranscriptionRequest, model: Job | str | Path) -> list[Path]:
-    """Carry out a request with a model's folder or with a job's model, and return the files of drafts."""
+def transcribe(session: Session, request: TranscriptionRequest, model: Job | str | Path, ray: str = "") -> list[Path]:
+    """Carry out a request with a model's folder or with a job's model, and return the files of drafts.
+
+    `ray` is the address of a Ray cluster that runs the model instead of this machine.
+    """
     from hydra_node.transcription.archive import transcribe_archive
 
-    require_type("model", model, Job | str | Path)
     with ExitStack() as stack:
-        stack.enter_context(power.stay_awake())
+        folder = model_folder(model, stack)
+        if ray:
+            from hydra_node.roles.verifier import connect_to_ray
 
-        def folder() -> Path:
-            if isinstance(model, str | Path):
-                return Path(model).expanduser()
-            export = stack.enter_context(filesystem.scratch_folder("hydra-", filesystem.folder_on_disk())) / "model"
-            model.export(export)
-            return export
+            stack.callback(connect_to_ray(ray))
+        return run_resumable(session, partial(transcribe_archive, replace(request, on_ray=bool(ray)), folder))
 
-        async def work(report: Listener) -> list[Path]:
-            with report_if_canceled(report, Notice("the same command goes on where it stopped", Topic.INTERRUPTED)):
-                return await run_stoppable(partial(transcribe_archive, request, folder, report))
 
-        return session.run(work)
+def model_folder(model: Job | str | Path, stack: ExitStack) -> Callable[[], Path]:
+    """Return a function that returns a model's folder. A job's is exported, and lasts as long as `stack`."""
+    require_type("model", model, Job | str | Path)
+
+    def folder() -> Path:
+        if isinstance(model, str | Path):
+            return Path(model).expanduser()
+        export = stack.enter_context(filesystem.scratch_folder("hydra-", filesystem.folder_on_disk())) / "model"
+        model.export(export)
+        return export
+
+    return folder
+
+
+def run_resumable(session: Session, work: Callable[[Listener], T]) -> T:
+    """Return the result of some long `work` that Ctrl+C stops, and that goes on where it was if it is repeated."""
+
+    async def run(report: Listener) -> T:
+        with report_if_canceled(report, Notice("the same command goes on where it stopped", Topic.INTERRUPTED)):
+            return await run_stoppable(partial(work, report))
+
+    with power.stay_awake():
+        return session.run(run)

@@ -6,4 +6,6 @@ needs none of those to be read, and somebody without Hydra can play its files an
 Start at `folder.Collection`. Everything that is known about its items is a list of `entries`, which `record` keeps
 twice on disk, and which `state` adds up. `files` stores the recordings and photos, and `copies` makes and merges
 backups. A campaign is one *round* of scoring and pay for a collection, which may have many.
+
+Recordings that came without a text get one from people: `texts` has the rules, and `parts` makes the changes.
 """

@@ -9,15 +9,19 @@ from msgspec.structs import replace
 from hydra_node.collection import files
 from hydra_node.collection.entries import (
     AboutUpload,
+    Archived,
+    ArchiveRemoved,
     Closed,
+    Drafted,
     Entry,
     Examples,
     NextRound,
     Round,
     StoredRow,
     UploadWithdrawn,
+    Written,
 )
-from hydra_node.collection.folder import TABLE_FILE, Collection
+from hydra_node.collection.folder import TABLE_FILE, TEXTS_TABLE_FILE, Collection
 from hydra_node.collection.record import NAMES, RecordFiles
 from hydra_node.collection.state import CollectionState, Upload
 from hydra_node.datasets.columns import Column
@@ -35,10 +39,10 @@ def contents(collection: Collection, on_damage: Callable[[str], None]) -> Iterat
     rows: list[tuple[Sequence[Column], StoredRow]] = []
 
     def snapshot(state: CollectionState) -> tuple[()]:
-        for name in (*NAMES, TABLE_FILE):
+        for name in (*NAMES, TABLE_FILE, TEXTS_TABLE_FILE):
             with contextlib.suppress(FileNotFoundError):
                 texts[name] = filesystem.read_shared(collection.path / name)
-        rows.extend(_rows(collection, state))
+        rows.extend(collection.rows_with_files(state))
         return ()
 
     collection.record(snapshot)
@@ -50,7 +54,7 @@ def contents(collection: Collection, on_damage: Callable[[str], None]) -> Iterat
         if names and files.is_intact(collection.path, columns, row):
             with contextlib.suppress(FileNotFoundError):  # it has just been withdrawn
                 yield from [(name, filesystem.read_shared(collection.path / name)) for name in names]
-        elif names and (columns, row) in _rows(collection, collection.state):  # and not merely withdrawn meanwhile
+        elif names and (columns, row) in collection.rows_with_files(collection.state):  # not merely withdrawn since
             on_damage(", ".join(str(collection.path / name) for name in names))
 
 
@@ -67,11 +71,13 @@ def merge(collection: Collection, copy: Collection) -> None:
         merged = CollectionState()
         for entry in (*own, *entries):
             merged.apply(entry)
-        for columns, row in _rows(collection, merged):  # first, so that the record never names a file that is missing
+        # The files come first, so that the record never names one that is missing.
+        for columns, row in collection.rows_with_files(merged):
             if not files.is_intact(collection.path, columns, row) and files.is_intact(copy.path, columns, row):
                 names = files.paths_in(columns, [row])
                 files.write(collection.path, {name: filesystem.read_shared(copy.path / name) for name in names})
-        return entries
+        clips = merged.clips()  # the copy may have the texts of what has been withdrawn here
+        return [each for each in entries if not isinstance(each, Drafted | Written) or each.clip in clips]
 
     collection.record(missing, is_atomic=True)
     collection.finish_withdrawals()
@@ -151,11 +157,8 @@ def _continuations(own: Iterable[Entry], theirs: Sequence[Entry]) -> list[Entry]
 def _subject(entry: Entry) -> Hashable:
     if isinstance(entry, AboutUpload):
         return type(entry), entry.upload
+    if isinstance(entry, Archived | ArchiveRemoved):
+        return type(entry), entry.key
+    if isinstance(entry, Drafted | Written):
+        return entry.clip, entry.author if isinstance(entry, Written) else None
     return Round if isinstance(entry, Closed | NextRound) else type(entry)
-
-
-def _rows(collection: Collection, state: CollectionState) -> Iterator[tuple[Sequence[Column], StoredRow]]:
-    columns, prompted = collection.terms.columns, collection.prompt_columns
-    yield from ((columns, row) for upload in list(state.uploads.values()) for row in upload.rows)
-    yield from ((columns, row) for row in (state.examples.rows if state.examples else ()))
-    yield from ((prompted, row) for row in state.prompts)

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from hydra_node.datasets.campaign_manifest import Correction
-from hydra_node.datasets.columns import Column
+from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.lineage import Lineage
 
 FORMAT = 1
@@ -42,6 +42,21 @@ class Terms(_Entry, frozen=True, kw_only=True):
     consent: str
     languages: tuple[str, ...] = ()
     prompted: tuple[str, ...] = ()
+
+    @property
+    def recording_column(self) -> Column | None:
+        """The column with each item's speech, or None if the collection has another kind of data."""
+        return next((each for each in with_role(self.columns, "input") if each.kind == "audio"), None)
+
+    @property
+    def text_column(self) -> Column | None:
+        """The column with what is said in each item's recording, if there is one."""
+        return next(iter(with_role(self.columns, "completion")), None) if self.recording_column else None
+
+    @property
+    def has_free_speech(self) -> bool:
+        """Whether people speak without a text, as when they describe a picture, so that the items wait for one."""
+        return self.recording_column is not None and self.text_column is None
 
 
 class Examples(_Entry, frozen=True, kw_only=True):
@@ -232,5 +247,88 @@ class UploadWithdrawn(AboutUpload, frozen=True, kw_only=True, tag="withdrawn"):
     stayed: tuple[int, ...] = ()
 
 
+class ArchivePart(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A stretch of one of the organizer's own recordings, from `start` to `end` in seconds.
+
+    Attributes:
+        clip: The path of the file with its sound.
+        speaker: The name of the person who speaks, if that is known.
+        tier: If the part is an empty segment of an ELAN file, or a piece of one: the segment's tier.
+        annotation: The ID of that segment.
+    """
+
+    clip: str
+    start: float
+    end: float
+    speaker: str = ""
+    tier: str = ""
+    annotation: str = ""
+
+
+class Archived(_Entry, frozen=True, kw_only=True):
+    """Parts of a recording that the organizer has added. A later entry with the same `key` adds further ones.
+
+    Attributes:
+        key: A random number from 2**31, below 2**32. In a dataset's lineage, it takes the place of a submission's.
+        name: The recording's path within the organizer's folder, with slashes.
+        source: An ID of its file, which does not reveal the name.
+        seconds: How much of the recording has been read.
+        document: The ELAN file whose empty segments the parts are, if there is one. Only the first entry has it.
+        is_whole: Whether no further part follows.
+    """
+
+    key: int
+    name: str
+    source: str
+    seconds: float = 0.0
+    parts: tuple[ArchivePart, ...] = ()
+    document: str = ""
+    is_whole: bool = False
+
+
+class ArchiveRemoved(_Entry, frozen=True, kw_only=True, tag="removed"):
+    """The organizer has taken the recording with this `key` out of the collection, at the Unix `time`."""
+
+    key: int
+    time: int
+
+
+class Drafted(_Entry, frozen=True, kw_only=True):
+    """The `text` that a `model` has heard in the file `clip`, and its `confidence` from 0 to 1, if it gives one."""
+
+    clip: str
+    text: str
+    confidence: float | None = None
+    model: str = ""
+
+
+class Written(_Entry, frozen=True, kw_only=True):
+    """What a person has heard in the file `clip`. Of one person's entries about one clip, the last one holds.
+
+    Attributes:
+        author: The person's account, or "" for the organizer, who has the last word.
+        text: The words. It is "" if the clip has none that can be written down, and None if the person cannot tell.
+        time: When it was written, in Unix seconds.
+    """
+
+    clip: str
+    author: str
+    text: str | None
+    time: int
+
+
+class AuthorsIgnored(_Entry, frozen=True, kw_only=True, tag="ignored"):
+    """The `accounts` of the people whose texts do not count, because the organizer has removed them."""
+
+    accounts: tuple[str, ...] = ()
+
+
+class ConsentSpoken(_Entry, frozen=True, kw_only=True, tag="consent"):
+    """The files in which somebody says what people agree to, in the order of playing."""
+
+    clips: tuple[str, ...] = ()
+
+
+TextEntry = Archived | ArchiveRemoved | Drafted | Written | AuthorsIgnored
 UploadEntry = Items | Arrived | Submitted | Assessed | Decided | Voted | UploadWithdrawn
-Entry = Terms | Examples | Closed | NextRound | Round | PromptsChanged | UploadEntry
+Entry = Terms | Examples | Closed | NextRound | Round | PromptsChanged | ConsentSpoken | UploadEntry | TextEntry

@@ -8,7 +8,7 @@ whether the file is still intact.
 import hashlib
 import io
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +22,8 @@ from hydra_node.errors import HydraError
 from hydra_node.system import extras, filesystem
 
 FOLDER = "files"
+CLIP = Column("audio", "audio", shape=(audio.MAX_SAMPLES,))
+"""The only column of a recording that is no part of an item, such as a part of the organizer's archive."""
 _SUFFIXES = {"audio": ".flac", "image": ".png", "array": ".npy"}
 _PATH = re.compile(rf"{FOLDER}/[0-9a-f]{{2}}/[0-9a-f]{{64}}\.(flac|png|npy)")
 
@@ -62,6 +64,21 @@ def to_item(folder: Path, columns: Sequence[Column], row: StoredRow) -> items.It
     if row is None:
         return b""
     return items.join(_read_cell(folder, column, row[column.name]) for column in columns)
+
+
+def encode_clip(clip: audio.Clip) -> tuple[str, bytes]:
+    """Return the path of a recording's file within a collection, and the file's content."""
+    return _name_of(CLIP, cells.encode(CLIP, clip)), _to_flac(clip)
+
+
+def read_clip(folder: Path, path: str) -> audio.Clip:
+    """Return the recording in the file at `path` within the collection `folder`. Raises DamagedFileError."""
+    return audio.from_bytes(_read_cell(folder, CLIP, path) or b"")
+
+
+def rows_of(clips: Iterable[str]) -> list[StoredRow]:
+    """Return a row with the one column `CLIP` for each of some files."""
+    return [{CLIP.name: each} for each in clips]
 
 
 def paths_in(columns: Sequence[Column], rows: Sequence[StoredRow]) -> Iterator[str]:

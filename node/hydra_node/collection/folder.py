@@ -4,6 +4,7 @@ collections/N/record.jsonl        who gave what, and all scores, votes, correcti
 collections/N/record.copy.jsonl   the same again
 collections/N/files/              one file for each recording or photo
 collections/N/metadata.csv        a table of the items, for people; Hydra never reads it
+collections/N/transcripts.csv     likewise for the drafts and texts of the recordings that came without a text
 withdrawn/N/UPLOAD/               a withdrawn upload and its files, until `SET_ASIDE_SECONDS` have passed
 """
 
@@ -23,10 +24,12 @@ from msgspec.structs import replace
 
 from hydra_node.collection import files
 from hydra_node.collection.entries import (
+    Archived,
     Arrived,
     Assessed,
     Closed,
     Decided,
+    Drafted,
     Entry,
     Examples,
     ItemFindings,
@@ -35,6 +38,7 @@ from hydra_node.collection.entries import (
     StoredRow,
     Terms,
     UploadWithdrawn,
+    Written,
 )
 from hydra_node.collection.record import NAMES, RecordFiles
 from hydra_node.collection.state import CollectionState, Upload
@@ -52,7 +56,8 @@ MAX_UNDOS = 3
 """How often an item can be brought back. Each time takes room in a campaign, and makes the host erase again."""
 LOCK_FILE = "lock"
 TABLE_FILE = "metadata.csv"
-_UPLOAD_FILE = "upload.json"
+TEXTS_TABLE_FILE = "transcripts.csv"
+_UPLOAD_FILE, _TEXTS_FILE = "upload.json", "texts.json"
 
 _log = logging.getLogger(__name__)
 
@@ -113,6 +118,18 @@ class Collection:
     def uploads(self) -> list[Upload]:
         """Return all uploads in the order of their arrival, including the withdrawn ones."""
         return list(self.state.uploads.values())
+
+    def rows_with_files(self, state: CollectionState) -> Iterator[tuple[Sequence[Column], StoredRow]]:
+        """Yield every row that may name a file in a `state` of the collection, each after its columns."""
+        columns, prompted = self.terms.columns, self.prompt_columns
+        yield from ((columns, row) for upload in list(state.uploads.values()) for row in upload.rows)
+        yield from ((columns, row) for row in (state.examples.rows if state.examples else ()))
+        yield from ((prompted, row) for row in state.prompts)
+        yield from (([files.CLIP], row) for row in files.rows_of([*state.texts.archive_clips(), *state.spoken_consent]))
+
+    def files_in_use(self) -> set[str]:
+        """Return the paths of the files of all that the collection holds now."""
+        return {name for columns, row in self.rows_with_files(self.state) for name in files.paths_in(columns, [row])}
 
     def read(self, row: StoredRow) -> Item:
         """Return the item of an upload's or an example's `row`, bit for bit. Raises DamagedFileError."""
@@ -282,7 +299,8 @@ class Collection:
                 raise HydraError("this withdrawal can no longer be undone", remedy="give the items again")
             upload = msgspec.json.decode(filesystem.read_shared(folder / _UPLOAD_FILE), type=Upload)
             indices = [each for each in range(len(upload.rows)) if each not in withdrawn.withdrawn.stayed]
-            for name in files.paths_in(self.terms.columns, [upload.rows[each] for each in indices]):
+            names = list(files.paths_in(self.terms.columns, [upload.rows[each] for each in indices]))
+            for name in names:
                 # An equal upload that was withdrawn later has taken the file into its own folder.
                 if source := next(self._set_aside.glob(f"*/{Path(name).name}"), None):
                     files.write(self.path, {name: filesystem.read_shared(source)})
@@ -290,9 +308,22 @@ class Collection:
             [arrived] = (each for each in entries if isinstance(each, Arrived))
             same = self.state.with_payload(arrived.payload)  # given again, or brought back just before a crash
             known = [each for each in same if each.received.contributor == arrived.contributor]
-            self._append([] if known else entries, is_atomic=True)
+            self._append([] if known else [*entries, *self._texts_set_aside(names)], is_atomic=True)
             filesystem.remove(folder / _UPLOAD_FILE)
             return known[0] if known else self.uploads()[-1]
+
+    def _texts_set_aside(self, clips: Container[str]) -> list[Entry]:
+        """Return the drafts and texts that withdrawals have set aside for some clips, if the record has none."""
+        found: dict[str, tuple[Drafted | Written, ...]] = {}
+        for file in sorted(self._set_aside.glob(f"*/{_TEXTS_FILE}"), key=lambda each: each.stat().st_mtime_ns):
+            try:
+                found |= msgspec.json.decode(
+                    filesystem.read_shared(file), type=dict[str, tuple[Drafted | Written, ...]]
+                )
+            except (msgspec.DecodeError, RecursionError) as error:  # the recordings matter more
+                _log.warning("the texts in %s are lost: %s", file, error)
+        known = self.state.texts.entries
+        return [entry for clip, each in found.items() if clip in clips and clip not in known for entry in each]
 
     def part_of(self, upload: Upload, indices: Sequence[int], number: int, undos: int = 0) -> list[Entry]:
         """Return the entries of an upload with this `number`, which has some items of `upload`, and no campaign yet."""
@@ -333,6 +364,11 @@ class Collection:
         """Save what undoing an upload's withdrawal needs, and return the entry that withdraws it."""
         folder = filesystem.private_directory(self._set_aside / str(upload.number))
         filesystem.write_private(folder / _UPLOAD_FILE, msgspec.json.encode(self._with_final_pay(upload)))
+        written = self.state.texts.entries
+        if texts := {
+            each: written[each] for each in files.paths_in(self.terms.columns, upload.rows) if each in written
+        }:
+            filesystem.write_private(folder / _TEXTS_FILE, msgspec.json.encode(texts))
         return UploadWithdrawn(upload=upload.number, time=int(time.time()), stayed=stayed)
 
     def _with_final_pay(self, upload: Upload) -> Upload:
@@ -344,32 +380,30 @@ class Collection:
         return replace(upload, assessed=replace(found, paid_wei=found.paid_wei or "0"))
 
     def _finish_withdrawals(self) -> None:
-        """Move the files of withdrawn uploads out, and then erase their texts from the record. Safe to repeat."""
+        """Take out the files of withdrawn uploads and removed recordings, and then erase their texts from the record.
+
+        Safe to repeat.
+        """
         state, columns = self.state, self.terms.columns
-        withdrawn = {each.number for each in state.uploads.values() if each.withdrawn}
-
-        def is_withdrawn(entry: Entry) -> bool:
-            if isinstance(entry, Examples):
-                return entry != state.examples
-            if isinstance(entry, Items):  # also those of an upload whose arrival a crash has cut off
-                return entry.upload not in state.uploads or entry.rows != state.uploads[entry.upload].rows
-            return isinstance(entry, Decided) and entry.upload in withdrawn
-
-        if not (self._record.is_damaged or state.unerased):
+        if not (self._record.is_damaged or state.unerased or state.texts.unerased):
             return
-        rows = [row for each in state.uploads.values() for row in each.rows]
-        used = set(files.paths_in(columns, [*rows, *(state.examples.rows if state.examples else ())]))
-        used.update(files.paths_in(self.prompt_columns, state.prompts))
+        used = self.files_in_use()
+        removed = files.rows_of(part.clip for each in state.texts.unerased for part in each.parts)
+        erased_files = set(files.paths_in([files.CLIP], removed))
+        for name in erased_files - used:  # the organizer has the original, so nothing is set aside
+            filesystem.remove(self.path / name)
         for number, erased in state.unerased.items():
             folder = filesystem.private_directory(self._set_aside / str(number))
+            erased_files.update(files.paths_in(columns, erased))
             for name in set(files.paths_in(columns, erased)) - used:
                 with contextlib.suppress(FileNotFoundError):  # moved before a crash, or with an equal upload
                     filesystem.replace(self.path / name, folder / Path(name).name)
-        # The table has the texts, and is written again. So may the temporary file of a writer that was killed.
-        for path in (self.path / TABLE_FILE, *self.path.rglob(".*.new")):
+        # The tables have the texts, and are written again. So may the temporary file of a writer that was killed.
+        for path in (self.path / TABLE_FILE, self.path / TEXTS_TABLE_FILE, *self.path.rglob(".*.new")):
             filesystem.remove(path)
+        gone = erased_files - state.clips()
         with self._reading:
-            self._record.rewrite(lambda entry: not is_withdrawn(entry))
+            self._record.rewrite(lambda entry: not _is_withdrawn(entry, state, gone))
 
     def _encode(self, found: Sequence[Item]) -> tuple[tuple[StoredRow, ...], dict[str, bytes]]:
         encoded = [files.to_row(self.terms.columns, item) for item in found]
@@ -385,6 +419,22 @@ class Collection:
     def _locked(self) -> Iterator[None]:
         with self._writing, FileLock(self.path / LOCK_FILE, poll_interval=0.005):
             yield
+
+
+def _is_withdrawn(entry: Entry, state: CollectionState, clips: Container[str]) -> bool:
+    """Return whether an entry has content that a `state` has withdrawn, such as a text of one of these `clips`."""
+    match entry:
+        case Drafted() | Written():
+            return entry.clip in clips
+        case Archived():
+            return entry.key in state.texts.removed_at
+        case Examples():
+            return entry != state.examples
+        case Items():  # also those of an upload whose arrival a crash has cut off
+            return entry.upload not in state.uploads or entry.rows != state.uploads[entry.upload].rows
+        case Decided():
+            return entry.upload in state.uploads and state.uploads[entry.upload].withdrawn is not None
+    return False
 
 
 class Collections:

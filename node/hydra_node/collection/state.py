@@ -8,10 +8,15 @@ from msgspec import Struct, json
 from msgspec.structs import replace
 
 from hydra_node.collection.entries import (
+    Archived,
+    ArchiveRemoved,
     Arrived,
     Assessed,
+    AuthorsIgnored,
     Closed,
+    ConsentSpoken,
     Decided,
+    Drafted,
     Entry,
     Examples,
     Items,
@@ -21,9 +26,12 @@ from hydra_node.collection.entries import (
     StoredRow,
     Submitted,
     Terms,
+    TextEntry,
     UploadWithdrawn,
     Voted,
+    Written,
 )
+from hydra_node.collection.texts import TextBook
 
 FIRST_OWN_NUMBER = 100_000
 """Where the submission numbers of uploads that no chain has begin. The contract's numbers stay far below."""
@@ -107,7 +115,9 @@ class CollectionState:
         unerased: The rows of the withdrawn uploads of which the record still has texts, by the upload's number. Those
             of replaced examples are under 0.
         commitments: The number of each upload by its contributor and every hash under which it was announced.
-        entries: How many entries have been applied.
+        spoken_consent: The files in which somebody says what people agree to.
+        texts: The organizer's archive, and the drafts and texts of all recordings that came without one.
+        entries: How many entries have been applied, apart from those that `texts` counts.
     """
 
     terms: Terms | None = None
@@ -121,6 +131,8 @@ class CollectionState:
     uploads: dict[int, Upload] = field(default_factory=dict)
     unerased: dict[int, tuple[StoredRow, ...]] = field(default_factory=dict)
     commitments: dict[tuple[str, str], int] = field(default_factory=dict)
+    spoken_consent: tuple[str, ...] = ()
+    texts: TextBook = field(default_factory=TextBook)
     entries: int = 0
     _contents: dict[int, Items] = field(default_factory=dict)
     _by_payload: dict[str, tuple[int, ...]] = field(default_factory=dict)
@@ -130,22 +142,20 @@ class CollectionState:
 
     def apply(self, entry: Entry) -> None:
         """Take the next entry of the record into account."""
-        self.entries += 1
+        self.entries += not isinstance(entry, TextEntry)
         match entry:
+            case Archived() | ArchiveRemoved() | Drafted() | Written() | AuthorsIgnored():
+                self.texts.apply(entry)
+            case ConsentSpoken():
+                self.spoken_consent = entry.clips
             case Terms():
                 self.terms = entry
             case Examples():
-                if self.examples:
-                    self.unerased[0] = (*self.unerased.get(0, ()), *self.examples.rows)
-                self.examples = entry
+                self._replace_examples(entry)
             case Closed() | NextRound() | Round():
                 self._schedule(entry)
             case PromptsChanged():
-                for index, row in enumerate(entry.added, len(self.prompts)):
-                    self._by_prompt[self._prompt_key(row)] = index
-                self.prompts += entry.added
-                self.retired = self.retired.union(entry.retired).difference(entry.restored)
-                self.prompt_changes += 1
+                self._change_prompts(entry)
             case Items():
                 self._contents[entry.upload] = entry
             case Arrived():
@@ -164,6 +174,31 @@ class CollectionState:
         """How many items the collection should keep, or 0 if that is unknown."""
         latest = self.planned or next(reversed(self.rounds), None)
         return latest.items_wanted if latest else 0
+
+    @property
+    def withdrawals(self) -> int:
+        """How many uploads have been withdrawn, and how many of the organizer's recordings removed, together."""
+        return sum(each.withdrawn is not None for each in list(self.uploads.values())) + len(self.texts.removed_at)
+
+    def withdrawn_at(self, submission: int) -> int | None:
+        """Return the Unix time at which a submission or an archived recording in a dataset's lineage was withdrawn.
+
+        The result is 0 if the collection still has it, and None if the collection has never had it.
+        """
+        if upload := self.with_submission(submission):
+            return max(1, upload.withdrawn.time) if upload.withdrawn else 0
+        key = submission % 2**32
+        return 0 if key in self.texts.recordings else self.texts.removed_at.get(key)
+
+    def given_clips(self) -> dict[str, tuple[Upload, int]]:
+        """Return the upload and the index of each item that is not withdrawn, by the file of its speech."""
+        column = self.terms.recording_column if self.terms else None
+        rows = ((upload, *each) for upload in list(self.uploads.values()) for each in enumerate(upload.rows))
+        return {row[column.name]: (upload, index) for upload, index, row in rows if row} if column else {}
+
+    def clips(self) -> set[str]:
+        """Return the files of all speech that can have a draft or a text: that of the items, and of the archive."""
+        return {*self.given_clips(), *self.texts.archive_clips()}
 
     def prompt_of(self, row: StoredRow) -> int | None:
         """Return the index of the prompt that a row is or answers, or None if the collection has no such prompt."""
@@ -192,6 +227,18 @@ class CollectionState:
 
     def _answered_by(self, upload: Upload) -> list[bytes]:
         return [self._prompt_key(row) for row in upload.rows if row] if self.terms and self.terms.prompted else []
+
+    def _replace_examples(self, entry: Examples) -> None:
+        if self.examples:
+            self.unerased[0] = (*self.unerased.get(0, ()), *self.examples.rows)
+        self.examples = entry
+
+    def _change_prompts(self, entry: PromptsChanged) -> None:
+        for index, row in enumerate(entry.added, len(self.prompts)):
+            self._by_prompt[self._prompt_key(row)] = index
+        self.prompts += entry.added
+        self.retired = self.retired.union(entry.retired).difference(entry.restored)
+        self.prompt_changes += 1
 
     def _schedule(self, entry: Closed | NextRound | Round) -> None:
         if isinstance(entry, Round):

@@ -8,7 +8,7 @@ Start at `server`, which has the HTTP routes and runs the dashboard. `launcher` 
 
 - What the page shows: `view` reads the chain, from which `pages` and `training` build the JSON that the scripts in
   `static/` draw. `group` adds the people and computers of a hosted network, `reviews` the items of a campaign,
-  and `collections` and `sentences` what a host keeps apart from its chain.
+  and `collections`, `sentences` and `transcripts` what a host keeps apart from its chain.
 - What the page does: `commands` take a moment, and run within a request. `actions` can take hours, so each is saved
   with its files as one of the `tasks`, and runs in a `worker` process that is started again after an interruption.
   `upkeep` looks after the tasks, and deletes the `copies` of items that somebody has withdrawn.

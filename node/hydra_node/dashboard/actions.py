@@ -62,6 +62,7 @@ class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknow
         opens_job: Whether the action opens a job or a campaign, which canceling the action must cancel too.
         can_cancel: Whether the page offers to cancel the action while it runs.
         keeps_files: Whether the action, if it comes without files, uses those of the last one with its `task_name`.
+        spent_fields: The fields whose uploads are deleted once the action has succeeded.
         withdrawals: The `withdrawal_marks` when the action was asked for. Its result is deleted once they differ.
         request_id: A random ID of the user's request. If the action runs again after an interruption, it finds the job
             that it has already opened by this ID, and does not open another. `StartJob` has the same ID as the
@@ -72,6 +73,7 @@ class PageAction(msgspec.Struct, kw_only=True, tag_field="action", forbid_unknow
     opens_job: ClassVar[bool] = False
     can_cancel: ClassVar[bool] = True
     keeps_files: ClassVar[bool] = False
+    spent_fields: ClassVar[tuple[str, ...]] = ()
     withdrawals: dict[int, str] = {}
     request_id: str = ""
 
@@ -137,7 +139,7 @@ class _Columns(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
         return ReadOptions(**fields)
 
 
-def _uploaded(folder: Path, field: str) -> str:
+def uploaded(folder: Path, field: str) -> str:
     """Return the path of the file or folder that a form's `field` has sent, or "" if it has sent none."""
     parent = folder / FILES / field
     entries = list(parent.glob("*"))
@@ -150,10 +152,12 @@ class CreateCampaign(PageAction, tag="collect"):
     """The dashboard's action that opens a data campaign, from the fields of the Collect form.
 
     The campaign asks for recordings of the sentences in the uploaded file `prompts`, or for more items like those in
-    the uploaded `reference`. A warning about that file stops the action, unless `accepts_warnings` is set.
+    the uploaded `reference`. A warning about that file stops the action, unless `accepts_warnings` is set. If
+    `spoken_freely`, the prompts are questions, pictures or recordings to answer. An upload `archive` is written down.
     """
 
     opens_job = keeps_files = True
+    spent_fields = ("archive",)
     license: str
     consent: str
     title: str = ""
@@ -163,12 +167,16 @@ class CreateCampaign(PageAction, tag="collect"):
     items: int | None = None
     days: int = 7
     accepts_warnings: bool = False
+    spoken_freely: bool = False
     columns: _Columns = msgspec.field(default_factory=_Columns)
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
+        prompts = uploaded(folder, "prompts")
         request = CampaignRequest(
-            prompts=_uploaded(folder, "prompts"),
-            reference=_uploaded(folder, "reference"),
+            prompts=prompts,
+            questions=self.spoken_freely and prompts.lower().endswith((".txt", ".csv", ".tsv", ".xlsx")),
+            archive=uploaded(folder, "archive"),
+            reference=uploaded(folder, "reference"),
             columns=self.columns.to_options(),
             title=self.title,
             instructions=self.instructions,
@@ -292,7 +300,7 @@ class ExportModel(_OnOneJob, tag="model"):
         job = client.job(self.number)
         out = folder / DRAFT / f"hydra-job-{self.number}"
         exported = job.export(out)
-        _archive(client, out.with_suffix(".zip"))
+        pack_download(client, out.with_suffix(".zip"))
         return {"step": exported.step, "is_final": exported.is_final}
 
 
@@ -350,7 +358,7 @@ def _export_datasets(client: Client, folder: Path, campaigns: Sequence[int], nam
         if (collection := ledger.collection(number)) and (own := collection.state.examples):
             examples += len(own.rows)
     written = list((folder / DRAFT).iterdir())
-    _archive(client, folder / DRAFT / name)
+    pack_download(client, folder / DRAFT / name)
     for path in written:
         filesystem.remove(path)
     return {"items": rows - examples, "examples": examples, "selections": list(selections.items())}
@@ -365,7 +373,7 @@ class AddSentences(_OnOneJob, tag="sentences"):
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
         collection = client.collection(self.number)
         client.session.report(Busy("reading the sentences"))
-        added = collection.add_sentences(Path(file)) if (file := _uploaded(folder, "prompts")) else 0
+        added = collection.add_sentences(Path(file)) if (file := uploaded(folder, "prompts")) else 0
         if self.typed.strip():
             added += collection.add_sentences(self.typed.splitlines())
         return {"added": added}
@@ -390,8 +398,7 @@ class MakeBackup(PageAction, tag="backup"):
 
     def withdrawal_marks(self, view: ChainView) -> dict[int, str]:
         # One mark for all, since the backup can also hold a collection that began after it was asked for.
-        uploads = (upload for collection in own_collections(view) for upload in collection.uploads())
-        return {0: str(sum(each.withdrawn is not None for each in uploads))}
+        return {0: str(sum(each.state.withdrawals for each in own_collections(view)))}
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
         network = HostedNetwork(client)
@@ -433,7 +440,7 @@ class Predict(_OnOneJob, tag="predict"):
         # The script runs within this process, because every user of the computer can read a child's arguments.
         # Any script but one for texts takes paths, and its errors quote the file. Such a script gets only the upload,
         # or a request could read any file on this computer, such as the host's key.
-        arguments = self.texts if "TEXT" in script_placeholders(script.parent) else [_uploaded(folder, "input")]
+        arguments = self.texts if "TEXT" in script_placeholders(script.parent) else [uploaded(folder, "input")]
         sys.argv = [str(script), *arguments]
         os.environ["HF_HUB_OFFLINE"] = "1"  # the model's config could otherwise make transformers download code
         try:
@@ -466,7 +473,7 @@ class DraftTranscripts(_OnOneJob, tag="drafts"):
                 raise  # otherwise a warning has named each recording that is left out
         hidden = shutil.ignore_patterns("*.unfinished")
         shutil.copytree(filesystem.private_directory(request.out), folder / DRAFT / "drafts", ignore=hidden)
-        _archive(client, folder / DRAFT / "drafts.zip")
+        pack_download(client, folder / DRAFT / "drafts.zip")
         filesystem.remove(work)
         return {"files": len(list((folder / DRAFT).rglob(f"*{self.format.suffix}")))}
 
@@ -490,27 +497,10 @@ def _shorten_table(answer: str) -> str:
     return "\n".join(f"{label} ({max(map(float, chances)):.0%})" for label, *chances in rows)
 
 
-def _archive(client: Client, file: Path) -> None:
+def pack_download(client: Client, file: Path) -> None:
     """Create a zip `file` with all else that is in its folder."""
     client.session.report(Busy("packing the download"))
     paths = sorted(file.parent.rglob("*"))
     with zipfile.ZipFile(file, "w") as archive:  # weights and recordings do not compress
         for path in paths:
             archive.write(path, path.relative_to(file.parent))
-
-
-AnyAction = (
-    CreateCampaign
-    | PlanJob
-    | StartJob
-    | StartVolunteer
-    | ExportModel
-    | ExportDataset
-    | ExportDatasets
-    | AddSentences
-    | ReopenCollection
-    | MakeBackup
-    | CompareJobs
-    | Predict
-    | DraftTranscripts
-)

@@ -52,8 +52,11 @@ def describe_collection(collection: Collection, status: dict[str, Any]) -> dict[
         "kind": "campaign",
         "title": collection.terms.title,
         "items": items,
+        "parts": sum(len(each.parts) for each in list(state.texts.recordings.values())),
         "items_wanted": state.items_wanted or None,
     }
+    if rounds.has_nothing_to_score(collection):
+        return row | {"phase": "being written down", "until": None, "is_open": False, "ended": "", "items_wanted": None}
     awaits_campaign = state.planned is not None or status is WITHOUT_CHAIN
     if awaits_campaign and not (state.is_closed or status["is_open"]):
         return row | {"phase": "waiting for validators to accept", "until": None, "is_open": True, "ended": ""}

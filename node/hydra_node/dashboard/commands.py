@@ -29,6 +29,7 @@ class CommandKind(StrEnum):
     ALLOW_MEMBER = auto()
     FORBID_MEMBER = auto()
     REMOVE_MEMBER = auto()
+    SHARE_MODEL = auto()
 
 
 class PageCommand(msgspec.Struct, forbid_unknown_fields=True):
@@ -92,6 +93,8 @@ def _manage_group(command: PageCommand, network: HostedNetwork) -> dict[str, Any
             network.allow(command.name, may_sponsor=command.kind is CommandKind.ALLOW_MEMBER)
         case CommandKind.REMOVE_MEMBER:
             network.remove(command.name)
+        case CommandKind.SHARE_MODEL:
+            network.share_model(command.number or None)
     return {}
 
 

@@ -8,6 +8,7 @@ import segno
 
 from hydra_node.client.client import Client
 from hydra_node.daemon.activity import TrainerState
+from hydra_node.hosting import sharing
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import MemberBook
 from hydra_node.hosting.network import HostedNetwork, InvitationLinks
@@ -32,13 +33,15 @@ def describe_group(client: Client, network: HostedNetwork, *, with_members: bool
     }
     if not network.is_own:
         return group
-    status = network.status()
+    status, folder = network.status(), HostFolder(client.config.home / HOST_FOLDER)
     members = network.members() if with_members else []
     return group | {
         "problems": status.problems,
         "advice": status.advice,
         "invitations": [_invitation(each) for each in status.invitations],
-        "code_names": MemberBook.load(HostFolder(client.config.home / HOST_FOLDER).members_file).invitation_names(),
+        "code_names": MemberBook.load(folder.members_file).invitation_names(),
+        "speech_models": list(sharing.speech_models(folder).items()),
+        "shared_job": sharing.shared_job(folder),
         "people": network.people(),
         "members": [asdict(each) | {"is_owner": each.address == client.address} for each in members],
     }

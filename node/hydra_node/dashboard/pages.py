@@ -156,7 +156,11 @@ def is_outdated(view: ChainView, status: TaskStatus) -> bool:
 def find_namesake(view: ChainView, title: str, besides: int = 0) -> int | None:
     """Return the ID of a campaign with this title that is open or has items, other than the ID `besides`, or None."""
     words = title.casefold().split()
-    rows = (each for each in _campaign_rows(view) if each["number"] != besides and (each["is_open"] or each["items"]))
+    rows = (
+        each
+        for each in _campaign_rows(view)
+        if each["number"] != besides and (each["is_open"] or each["items"] or each.get("parts"))
+    )
     return next((each["number"] for each in rows if words and (each["title"] or "").casefold().split() == words), None)
 
 

@@ -25,12 +25,13 @@ from hydra_node.chain.rpc.client import RETRY_SECONDS
 from hydra_node.client.client import Client
 from hydra_node.daemon.activity import TrainerState
 from hydra_node.dashboard import commands, pages
-from hydra_node.dashboard.actions import AnyAction, CreateCampaign, ExportDataset, PageAction, ReopenCollection
+from hydra_node.dashboard.actions import CreateCampaign, ExportDataset, PageAction, ReopenCollection
 from hydra_node.dashboard.collections import ReviewIndex, describe_changes
 from hydra_node.dashboard.group import describe_group
 from hydra_node.dashboard.reviews import ReviewApi
 from hydra_node.dashboard.sentences import SentenceApi
-from hydra_node.dashboard.tasks import SavedTask, TaskRunner
+from hydra_node.dashboard.tasks import AnyAction, SavedTask, TaskRunner
+from hydra_node.dashboard.transcripts.routes import TranscriptApi, describe_texts
 from hydra_node.dashboard.upkeep import delete_copies_of_other_chains, keep_tasks_going
 from hydra_node.dashboard.uploads import receive_uploads
 from hydra_node.dashboard.view import ChainView, ChainWatcher
@@ -98,6 +99,7 @@ class Dashboard(WebServer):
             web.get("/downloads/{task}/{ticket}", self._download),
             *reviews.routes(),
             *SentenceApi(client, runner.expire).routes(),
+            *TranscriptApi(client, reviews.ledger.collection, reviews.names, runner.expire).routes(),
         ]
         super().__init__(_STATIC, _HEADERS, routes, self._require_key, identify=self._identify_caller)
 
@@ -139,6 +141,7 @@ class Dashboard(WebServer):
                 page = pages.job_page(view, number) if job else pages.overview(view)
             if page and collection and page["is_own"]:
                 page |= describe_changes(self._client.collection(number), collection.state.prompt_changes)
+                page |= describe_texts(collection)
             if download in found:
                 tasks[download]["is_outdated"] = pages.is_outdated(view, found[download][2])
             chain = {"id": view.chain_id, "now": view.now, "currency": view.currency, "is_hosted": view.is_hosted}

@@ -19,7 +19,9 @@ from typing import Any
 import msgspec
 from filelock import FileLock, Timeout
 
-from hydra_node.dashboard.actions import FILES, OUTPUT, AnyAction, PageAction, Predict, StartJob
+from hydra_node.dashboard import actions
+from hydra_node.dashboard.actions import FILES, OUTPUT, PageAction, Predict, StartJob
+from hydra_node.dashboard.transcripts.actions import AddRecordings, DownloadTranscripts, SpeakConsent, TrainAgain
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 from hydra_node.system import filesystem, supervisor
@@ -29,6 +31,26 @@ MAX_ATTEMPTS = 3
 """How many workers one run of the dashboard starts for a task, if they keep dying, as they would for lack of memory."""
 _CANCELED = "canceled"
 
+AnyAction = (
+    actions.CreateCampaign
+    | actions.PlanJob
+    | StartJob
+    | actions.StartVolunteer
+    | actions.ExportModel
+    | actions.ExportDataset
+    | actions.ExportDatasets
+    | actions.AddSentences
+    | actions.ReopenCollection
+    | actions.MakeBackup
+    | actions.CompareJobs
+    | Predict
+    | actions.DraftTranscripts
+    | AddRecordings
+    | DownloadTranscripts
+    | SpeakConsent
+    | TrainAgain
+)
+
 
 class FolderInUseError(HydraError):
     """Another dashboard has locked a folder of tasks."""
@@ -37,7 +59,7 @@ class FolderInUseError(HydraError):
 class TaskState(StrEnum):
     """The state of one of the dashboard's background tasks.
 
-    Only a model's export can be `WAITING`, for training to end.
+    Only a model's export, and its comparison with an earlier model, can be `WAITING` for training to end.
     """
 
     WAITING = auto()

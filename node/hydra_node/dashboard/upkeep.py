@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from hydra_node.client.client import Client
 from hydra_node.daemon.activity import TrainerState
-from hydra_node.dashboard.actions import ExportModel, MakeBackup, StartVolunteer
+from hydra_node.dashboard.actions import CompareJobs, ExportModel, MakeBackup, StartVolunteer
 from hydra_node.dashboard.group import own_trainer_state
 from hydra_node.dashboard.tasks import FolderInUseError, SavedTask, TaskRunner, TaskState
 from hydra_node.dashboard.training import is_trained
@@ -43,6 +43,8 @@ async def keep_tasks_going(
             await asyncio.to_thread(_await_follow_ups, runner, client)
             for export in await asyncio.to_thread(_due_exports, runner, watcher):
                 runner.start(export)
+            for comparison in await asyncio.to_thread(_due_comparisons, runner):
+                runner.start(comparison)
         except (HydraError, OSError) as error:
             _log.warning("the dashboard's tasks are delayed: %s", error)
         await asyncio.sleep(TASK_CHECK_SECONDS)
@@ -100,6 +102,15 @@ def _await_follow_ups(runner: TaskRunner, client: Client) -> None:
         stopped = stopped_by_own_host(client.session, action.number) if isinstance(action, ExportModel) else None
         if stopped and stopped.follow_up and (export := ExportModel(number=stopped.follow_up)).task_name not in tasks:
             SavedTask(runner.folder / export.task_name).save(export, TaskState.WAITING)
+
+
+def _due_comparisons(runner: TaskRunner) -> list[CompareJobs]:
+    """Return the waiting comparisons of the jobs whose models have been prepared."""
+    waiting = (action for _, action, status in runner.tasks().values() if status.state is TaskState.WAITING)
+    comparisons = [each for each in waiting if isinstance(each, CompareJobs)]
+    return [
+        each for each in comparisons if SavedTask(runner.folder / ExportModel(number=each.number).task_name).is_done
+    ]
 
 
 def _due_exports(runner: TaskRunner, watcher: ChainWatcher) -> list[ExportModel]:

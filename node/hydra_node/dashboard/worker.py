@@ -5,10 +5,22 @@ import sys
 import threading
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from hydra_node.client.client import Client
-from hydra_node.dashboard.actions import DRAFT, OUTPUT, CreateCampaign, ExportModel, PageAction, StartJob, output_lock
+from hydra_node.dashboard.actions import (
+    DRAFT,
+    FILES,
+    OUTPUT,
+    CompareJobs,
+    CreateCampaign,
+    ExportModel,
+    PageAction,
+    StartJob,
+    output_lock,
+)
 from hydra_node.dashboard.tasks import SavedTask, TaskState, TaskStatus
+from hydra_node.dashboard.transcripts.actions import TrainAgain
 from hydra_node.dashboard.wording import without_flags
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
@@ -94,12 +106,20 @@ def run(task: SavedTask) -> None:
         status.columns = error.columns[:MAX_COLUMNS] if isinstance(error, InvalidDataError) else ()
         status.state = TaskState.FAILED
     else:
-        if isinstance(action, StartJob):  # so that the result is ready when the organizer comes back in the morning
-            export = ExportModel(number=result["job"])
-            SavedTask(task.folder.parent / export.task_name).save(export, TaskState.WAITING)
+        for later in _following(action, result):
+            SavedTask(task.folder.parent / later.task_name).save(later, TaskState.WAITING)
         status.result = result
         status.state = TaskState.DONE
     task.save_status(status)
+    for name in action.spent_fields if status.state is TaskState.DONE else ():
+        filesystem.remove(task.folder / FILES / name)
+
+
+def _following(action: PageAction, result: dict[str, Any]) -> list[PageAction]:
+    """Return what is to follow an action, so that a job's result is ready when the organizer comes back."""
+    if isinstance(action, TrainAgain):
+        return [ExportModel(number=result["job"]), CompareJobs(number=result["job"], earlier=action.earlier)]
+    return [ExportModel(number=result["job"])] if isinstance(action, StartJob) else []
 
 
 if __name__ == "__main__":

@@ -7,7 +7,9 @@ rows with the same input always land on the same side.
 
 A speech recognizer must work for new voices and new sentences. `_split_speech` therefore applies the same rule to
 speakers and to transcripts, instead of to clips. The parts of one long recording share a room, a microphone and a
-topic, so with too few speakers, whole recordings are held out instead.
+topic, so with too few speakers, whole recordings are held out instead. Such parts are divided apart from the clips that
+stand alone, so that adding an archive changes nothing about the others. A draft that a person has left unchanged is
+never held out, since the model that wrote it would be scored on its own words.
 
 If several people read each sentence, that wastes a fifth of the recordings, which have a held-out voice or a held-out
 sentence, but not both. A campaign avoids this by giving the *test sentences*, which `is_test_sentence` names, only to
@@ -17,15 +19,16 @@ a tenth of its people. No list of those people is needed afterwards, because the
 import hashlib
 import math
 import unicodedata
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from hydra_node.datasets import sharded
-from hydra_node.datasets.audio import RECORDING_COLUMN, speaker_columns
+from hydra_node.datasets.audio import DRAFT_COLUMN, RECORDING_COLUMN, speaker_columns
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms, fold
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
@@ -76,6 +79,19 @@ class Split:
     speaker_names: Sequence[str] = ()
 
 
+class _Speech(NamedTuple):
+    """The keys of each row's clip, sentence, speaker and long recording, and whether its text is an accepted draft.
+
+    Unknown speakers count as one. A clip that is no part of a longer recording has the key 0 for that.
+    """
+
+    clips: Keys
+    sentences: Keys
+    speakers: Keys
+    sources: Keys
+    is_draft: NDArray[np.bool_]
+
+
 def split_dataset(data: sharded.DatasetReader, share: float | None, pseudonyms: Pseudonyms | None = None) -> Split:
     """Divide a dataset into training and validation rows by a hash of each row's content. All rows are read once.
 
@@ -88,8 +104,8 @@ def split_dataset(data: sharded.DatasetReader, share: float | None, pseudonyms: 
         InvalidDataError: A `share` is given, but all rows have the same input.
     """
     if data.has_recordings:
-        clips, sentences, sources, names = _read_speech(data, pseudonyms)
-        return replace(_split_speech(clips, sentences, _speaker_keys(names), share, sources), speaker_names=names)
+        speech, names = _read_speech(data, pseudonyms)
+        return replace(_split_kinds(speech, partial(_split_speech, share=share)), speaker_names=names)
     inputs = [column for column in data.columns if column.role in ("input", "prompt")]
     # A pretrained model reads only the texts or photos, so rows that differ in nothing else are copies to it.
     media = [column for column in inputs if column.kind in ("text", "messages", "image")]
@@ -107,11 +123,14 @@ def split_for_publishing(data: sharded.DatasetReader, pseudonyms: Pseudonyms | N
         A split whose `validation` rows are the test split. Some rows may be in neither part. If no such split exists,
         as with one speaker, all rows are for training.
     """
-    clips, sentences, _, names = _read_speech(data, pseudonyms)
-    speakers = _speaker_keys(names)
-    can_differ = len(np.unique(speakers)) > 1 and len(np.unique(sentences)) > 1
-    split = _split_voices(clips, sentences, speakers, DEFAULT_SHARE) if can_differ else None
-    return replace(split or split_by_keys(clips, 0), speaker_names=names)
+
+    def divide(clips: Keys, sentences: Keys, speakers: Keys, sources: Keys) -> Split:
+        can_differ = len(np.unique(speakers)) > 1 and len(np.unique(sentences)) > 1
+        split = _split_voices(clips, sentences, speakers, DEFAULT_SHARE) if can_differ else None
+        return split or split_by_keys(clips, 0)
+
+    speech, names = _read_speech(data, pseudonyms)
+    return replace(_split_kinds(speech, divide), speaker_names=names)
 
 
 def is_test_sentence(sentence: str) -> bool:
@@ -208,6 +227,32 @@ def _hold_out_by_count(keys: Keys, wanted: int, *, is_required: bool) -> NDArray
     return np.isin(keys, np.array(chosen, np.uint64))
 
 
+def _split_kinds(speech: _Speech, divide: Callable[..., Split]) -> Split:
+    """Apply `divide` to the clips that stand alone, and to the parts of recordings. Accepted drafts are trained on.
+
+    A row is in neither part if it has a sentence, a speaker or a recording that `divide` has held out entirely.
+    """
+    clips, sentences, speakers, sources, is_draft = speech
+    kinds = [np.flatnonzero(~is_draft & is_kind) for is_kind in (sources == 0, sources > 0)]
+    if any(len(np.unique(keys[rows])) < 2 for rows in kinds for keys in (clips, sentences)):
+        kinds = [np.flatnonzero(~is_draft)]
+    is_trained, is_held_out, is_barred = is_draft.copy(), np.zeros_like(is_draft), np.zeros_like(is_draft)
+    deciding, caveats, voices = clips.copy(), [], 0
+    for rows in filter(len, kinds):
+        split = divide(clips[rows], sentences[rows], speakers[rows], sources=sources[rows])
+        trained, held_out = rows[split.training], rows[split.validation]
+        is_trained[trained] = is_held_out[held_out] = True
+        deciding[rows] = split.keys
+        for keys, unknown in ((clips, 0), (sentences, 0), (speakers, _hash(b"")), (sources, 0)):
+            is_barred |= np.isin(keys, np.setdiff1d(keys[held_out], keys[trained])) & (keys != np.uint64(unknown))
+        caveats += split.caveat.split("; ")
+        voices += split.speakers
+    if (is_trained & ~is_barred).any():
+        is_trained &= ~is_barred
+    caveat = "; ".join(dict.fromkeys(filter(None, caveats)))
+    return replace(_split_of(deciding, is_trained, is_held_out), caveat=caveat, speakers=voices)
+
+
 def _split_speech(
     clips: Keys, sentences: Keys, speakers: Keys, share: float | None, sources: Keys | None = None
 ) -> Split:
@@ -278,25 +323,25 @@ def _find_test_voices(sentences: Keys, speakers: Keys, is_reserved: NDArray[np.b
     return is_test_voice if is_planned else np.zeros_like(is_test_voice)
 
 
-def _read_speech(data: sharded.DatasetReader, pseudonyms: Pseudonyms | None) -> tuple[Keys, Keys, Keys, list[str]]:
-    """Return the keys of each row's clip, its sentence and the recording that it is a part of, and its speaker's name.
-
-    Unknown speakers count as one. A clip that is no part of a longer recording has the key 0 for that.
-    """
+def _read_speech(data: sharded.DatasetReader, pseudonyms: Pseudonyms | None) -> tuple[_Speech, list[str]]:
+    """Return what decides the side of each row of speech, and the name of its speaker, or "" if that is unknown."""
     recordings = with_role(data.columns, "input")
     transcripts = with_role(data.columns, "completion")
     by_name = {column.name: column for column in data.columns}
     named = [by_name[name] for name in speaker_columns(by_name)]
     keys = []
     names = []
+    is_draft = []
     for row, contributor in zip(data, data.contributors(), strict=False):
         speaker = name_of(named[0], row[named[0].name]) if named else ""
         texts = [str(row[column.name] or "") for column in transcripts]
         source = name_of(by_name[RECORDING_COLUMN], row[RECORDING_COLUMN]) if RECORDING_COLUMN in by_name else ""
+        mark = name_of(by_name[DRAFT_COLUMN], row[DRAFT_COLUMN]) if DRAFT_COLUMN in by_name else ""
         keys.append((_input_key(recordings, row), _sentence_key(texts), _hash(fold(source)) if source else 0))
+        is_draft.append(mark == "yes")
         names.append((pseudonyms.reveal(speaker) if pseudonyms else speaker) or contributor)
     clips, sentences, sources = np.array(keys, np.uint64).T
-    return clips, sentences, sources, names
+    return _Speech(clips, sentences, _speaker_keys(names), sources, np.array(is_draft, np.bool_)), names
 
 
 def _sentence_key(texts: Sequence[str]) -> int:

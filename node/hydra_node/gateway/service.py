@@ -31,12 +31,14 @@ from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.ledger import BrowserLedger, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.gateway.people.access import AccessApi, HostedPeople
+from hydra_node.gateway.people.dictation import DictationApi
 from hydra_node.gateway.people.given import GivenApi
 from hydra_node.gateway.people.indexer import keep_indexed
 from hydra_node.gateway.people.listening import ListeningApi
 from hydra_node.gateway.people.offers import Offers
 from hydra_node.gateway.people.relayer import PeopleRelayer
 from hydra_node.gateway.people.routes import PeopleDataApi
+from hydra_node.gateway.people.writing import WritingApi
 from hydra_node.gateway.server import Gateway, is_loopback, listen_url, load_certificate
 from hydra_node.gateway.translation import Translation
 from hydra_node.p2p.host import Host, parse_listen
@@ -220,16 +222,20 @@ async def _serving_visitors(
 
 @contextlib.asynccontextmanager
 async def _serving_people(host: Host, chain: ChainClient, people: HostedPeople) -> AsyncIterator[list[RouteDef]]:
-    """Run the parts of a host's page that take its people's uploads and votes, and yield their routes."""
+    """Run the parts of a host's page that take its people's uploads, votes and texts, and yield their routes."""
     reviews = replace(ReviewLedger.of(host.directory, chain), collections=people.collections)
     listening = ListeningApi(host, chain, reviews, people.book)
     given = GivenApi(people.collections, reviews, people.book)
     offers = Offers(people.book, reviews)
+    writing = WritingApi(people.collections, reviews, people.book)
+    dictation = DictationApi(people.book, people.shared_model)
     async with (
         PeopleRelayer(host, chain, people, offers).running() as relayer,
         in_background(listening.run(), keep_indexed(chain, reviews, people.collections, offers.refresh)),
+        in_background(writing.run(), dictation.run()),
     ):
-        yield [*PeopleDataApi(relayer, offers, people, host.directory).routes(), *listening.routes(), *given.routes()]
+        data = PeopleDataApi(relayer, offers, people, host.directory)
+        yield [route for api in (data, listening, given, writing, dictation) for route in api.routes()]
 
 
 async def _train_one_job(train: Callable[[], Awaitable[None]], job: int, report: Listener) -> None:

@@ -28,7 +28,7 @@ from hydra_node.events import Busy
 from hydra_node.gateway.pay.ledger import BrowserLedger
 from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.translation import Translation
-from hydra_node.hosting import cancellation, migration, operator_api, reach
+from hydra_node.hosting import cancellation, migration, operator_api, reach, sharing
 from hydra_node.hosting.folder import LOOPBACK, TAB_LEDGERS, HostFolder, HostOptions
 from hydra_node.hosting.members import HostInvitation, HostService, MemberBook
 from hydra_node.hosting.operator_api import HostState
@@ -136,6 +136,7 @@ class PersonStatus:
         samples: The training samples that the page has accepted from the person's tabs.
         barred: Whether one of those tabs has returned a false result, after which none of them gets work.
         invitation: The number of the invitation with which the person has joined.
+        texts: The recordings whose text the person has written, corrected or accepted.
     """
 
     number: int
@@ -145,6 +146,7 @@ class PersonStatus:
     samples: int
     barred: bool
     invitation: int
+    texts: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -437,6 +439,7 @@ class HostedNetwork:
         """List the people who have joined the page. Raises HydraError if the network is not running."""
         self._require_running()
         totals = self._current_record().totals()
+        books = [each.state.texts for each in self._folder.collections.all()]
         people = []
         with contextlib.ExitStack() as stack, self._people() as book:
             ledgers = [stack.enter_context(BrowserLedger.opened(each)) for each in self._folder.path.glob(TAB_LEDGERS)]
@@ -444,7 +447,8 @@ class HostedNetwork:
                 work = [ledger.statement(each.account.lower()).account for ledger in ledgers]
                 trained = sum(one.samples for one in work), any(one.is_banned for one in work)
                 items = totals.get(each.account, Credits()).items
-                people.append(PersonStatus(each.number, each.name, each.state, items, *trained, each.invitation))
+                texts = sum(one.count_by(each.account) for one in books)
+                people.append(PersonStatus(each.number, each.name, each.state, items, *trained, each.invitation, texts))
         return people
 
     def confirm_people(self, *names: str) -> list[str]:
@@ -487,15 +491,27 @@ class HostedNetwork:
         """Stop a person from giving data, voting and training, discard their votes, and return their name.
 
         The person's rows stay until the person withdraws them, which their link still allows, or a sponsor drops them.
+        The texts that the person has written for others' recordings do not count until the person is confirmed again.
 
         Raises:
             HydraError: There is no person with this name or number, or the user declines.
         """
         with self._people() as book:
             person = book.named(name)
-            self._session.confirm(f"Remove {person.name}, and discard their votes?")
+            self._session.confirm(f"Remove {person.name}, and discard their votes and texts?")
             book.set_state([person], PersonState.REMOVED)
         return person.name
+
+    def share_model(self, job: int | None) -> None:
+        """Let confirmed people dictate on the page to the speech model of an ended job, or with None to none.
+
+        The host runs the model, and keeps nothing that people dictate.
+
+        Raises:
+            HydraError: The host keeps no speech model of that job.
+        """
+        self._require_running()
+        sharing.share(self._folder, job)
 
     def _people(self) -> contextlib.AbstractContextManager[PeopleStore]:
         self._require_network()

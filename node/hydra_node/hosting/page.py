@@ -17,7 +17,7 @@ from hydra_node.events import Event
 from hydra_node.gateway.people.access import GroupCode, HostedPeople
 from hydra_node.gateway.people.store import PeopleStore
 from hydra_node.gateway.service import GatewayOptions, run_gateway
-from hydra_node.hosting import forwarding, reach, treasury
+from hydra_node.hosting import forwarding, reach, sharing, treasury
 from hydra_node.hosting.certificate import ensure_certificate
 from hydra_node.hosting.folder import LOOPBACK, HostFolder
 from hydra_node.hosting.members import MemberBook
@@ -70,6 +70,7 @@ def main() -> None:
                 folder.collections,
                 folder.owner_account(),
                 ChainRecord.load(folder.chains_file).first_registry,
+                partial(sharing.shared_model, folder),
             )
             members = forwarding.members_route(folder.identity().public_key, int(folder.forwarding_file.read_bytes()))
             run_gateway(Client(on_event=_print), gateway_options(folder), people, [members]).wait()

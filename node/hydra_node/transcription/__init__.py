@@ -4,6 +4,10 @@
 2. `pieces` decodes a recording as a stream, and cuts it at its pauses. No more than a minute of sound is in memory.
 3. `archive` gives the pieces to one thread for each core, and notes each result in a `journal`, from which it resumes.
 4. `formats` writes the drafts, and `elan_filling` instead puts them into the empty segments of a person's own file.
+
+A hosted network's people can correct the drafts on their phones. For that, `collecting` cuts recordings into the parts
+of a collection and drafts those, and `corrected` writes each recording's annotation file with the people's texts.
+`cluster` runs the model on other machines, and `dictating` runs it for the host's page.
 """
 
 import math
@@ -11,6 +15,7 @@ from collections.abc import Sequence
 from enum import StrEnum, auto
 from typing import NamedTuple
 
+from hydra_node.datasets.annotations.drafts import TIER
 from hydra_node.models.speech.alignment import Word
 
 
@@ -31,12 +36,16 @@ class TranscriptFormat(StrEnum):
 
 
 class Utterance(NamedTuple):
-    """What a model has heard between two pauses. Times are in seconds, and Whisper gives no `words`."""
+    """What a model has heard between two pauses. Times are in seconds, and Whisper gives no `words`.
+
+    A text that a person has checked is on another `tier` than the drafts.
+    """
 
     start: float
     end: float
     text: str
     words: Sequence[Word] = ()
+    tier: str = TIER
 
     @property
     def confidence(self) -> float | None:

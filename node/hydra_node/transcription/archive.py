@@ -1,29 +1,26 @@
 """Transcribe many long recordings on all cores, and write a file of drafts for each. Start at `transcribe_archive`."""
 
 import hashlib
-import mimetypes
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
 
 from hydra_node.compute.exact.execution import cancellation_check
-from hydra_node.datasets import audio
 from hydra_node.datasets.annotations import drafts
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Listener, Note, Notice, Topic
 from hydra_node.ipfs.atomic_files import atomic_write
 from hydra_node.models.speech.recognizers import Drafter, load_drafter
 from hydra_node.system.terminal import pluralize
 from hydra_node.transcription import TranscriptFormat, Utterance, formats
-from hydra_node.transcription.elan_filling import ElanForm, relative_url
+from hydra_node.transcription.elan_filling import ElanForm, media_link
 from hydra_node.transcription.journal import DraftJournal
-from hydra_node.transcription.pieces import Piece, Sound, SoundWindow, cut
+from hydra_node.transcription.pieces import Piece, RecordingStream, SoundWindow, cut
 from hydra_node.transcription.sources import RecordingSource, find_sources, read_form
 
 _SHORTEST_SECONDS = 0.01  # of a word, which no format lets end where it starts
@@ -37,7 +34,8 @@ _Place = tuple[str, str]
 class TranscriptionRequest:
     """What to transcribe, and how. `Client.transcribe` describes the attributes.
 
-    If `is_download`, the files will be moved beside their recordings, and so name no folder of this machine.
+    If `is_download`, the files will be moved beside their recordings, and so name no folder of this machine. If
+    `on_ray`, the model runs on the Ray cluster to which this process is connected.
     """
 
     paths: Sequence[Path]
@@ -46,19 +44,18 @@ class TranscriptionRequest:
     tiers: Sequence[str] = ()
     threads: int = 1
     is_download: bool = False
+    on_ray: bool = False
 
 
 @dataclass
 class _Transcript:
-    """The drafts of one `source`, as far as they are done. An `error` has ended its recording early."""
+    """The drafts of one `source`, as far as they are done."""
 
     source: RecordingSource
     journal: DraftJournal
     document: ElanForm | None
+    sound: RecordingStream
     results: dict[_Place, list[Utterance]] = field(default_factory=lambda: defaultdict(list))
-    seconds: float = 0
-    stated_seconds: float = 0
-    error: HydraError | None = None
 
 
 def transcribe_archive(request: TranscriptionRequest, model: Callable[[], Path], report: Listener) -> list[Path]:
@@ -80,12 +77,12 @@ def transcribe_archive(request: TranscriptionRequest, model: Callable[[], Path],
         folder = model()
         report(Busy("loading the model"))
         for transcript in _transcribe_each(request, pending, folder, report):
-            if transcript.error and not transcript.seconds:
+            if transcript.sound.error and not transcript.sound.seconds:
                 failures.append(transcript)
-                report(Notice(f"warning: {transcript.source.name}: {transcript.error}"))
+                report(Notice(f"warning: {transcript.source.name}: {transcript.sound.error}"))
             else:
                 _save(request, transcript, report)
-    if failures and (first := failures[0].error):
+    if failures and (first := failures[0].sound.error):
         what = f"{len(failures):,} of {pluralize(len(sources), 'recording')} cannot be read"
         raise InvalidDataError(f"{what}; {failures[0].source.name}: {first.what}", remedy=first.remedy)
     return [each.target for each in sources]
@@ -95,7 +92,6 @@ def _transcribe_each(
     request: TranscriptionRequest, sources: Sequence[RecordingSource], model: Path, report: Listener
 ) -> Iterator[_Transcript]:
     """Yield each source's finished drafts. Pieces of several recordings run side by side, and end in order."""
-    drafter = load_drafter(model)
     # A job's model is exported anew for each run, so its files' dates say nothing. Its card names its weights.
     described = b"".join(file.read_bytes() for file in sorted(model.iterdir()) if file.suffix in (".json", ".md"))
     queue = deque[tuple[int, _Transcript, tuple[_Place, str, Future[Utterance]] | None]]()
@@ -111,34 +107,44 @@ def _transcribe_each(
             utterance = future.result()
             transcript.journal.add(key, utterance)
             transcript.results[place].append(utterance)
-            whole = f" of {_clock(transcript.stated_seconds)}" if transcript.stated_seconds else ""
+            whole = f" of {clock(transcript.sound.stated_seconds)}" if transcript.sound.stated_seconds else ""
             name = f"{transcript.source.name} ({number:,} of {len(sources):,})"
-            report(Busy(f"transcribing {name}: {_clock(utterance.end)}{whole}"))
+            report(Busy(f"transcribing {name}: {clock(utterance.end)}{whole}"))
 
-    with _pool(request.threads) as pool:
+    with running_model(model, request.threads, report, on_ray=request.on_ray) as (drafter, pool, workers):
         for number, source in enumerate(sources, 1):
             transcript = _begin(source, described, request.tiers)
             for place, piece in _pieces(transcript, drafter.clip_lengths):
                 key = f"{place} {piece.offset:.2f} {len(piece.sound)}"
                 known = transcript.journal.get(key)
                 queue.append((number, transcript, (place, key, pool.submit(_hear, drafter, piece, known))))
-                yield from collect(keep=_QUEUED * request.threads)
+                yield from collect(keep=_QUEUED * workers)
             queue.append((number, transcript, None))
         yield from collect(keep=0)
 
 
 @contextmanager
-def _pool(threads: int) -> Iterator[ThreadPoolExecutor]:
-    """Yield threads that each compute with one core. A piece is too short for torch to share it among many."""
+def running_model(
+    model: Path, threads: int, report: Listener, *, on_ray: bool = False
+) -> Iterator[tuple[Drafter, ThreadPoolExecutor, int]]:
+    """Load an exported speech model, and yield it with the threads that are to call it, and their number.
+
+    Each thread computes with one core, since a piece is too short for torch to share it among many. If `on_ray`, each
+    instead waits for one core of the Ray cluster.
+    """
     import torch
 
-    before = torch.get_num_threads()
-    pool = ThreadPoolExecutor(threads, initializer=torch.set_num_threads, initargs=(1,))
-    try:
-        yield pool
-    finally:
-        pool.shutdown(cancel_futures=True)
-        torch.set_num_threads(before)
+    with ExitStack() as stack:
+        if on_ray:
+            from hydra_node.transcription.cluster import drafter_on_ray
+
+            drafter, threads = stack.enter_context(drafter_on_ray(model, report))
+        else:
+            drafter = load_drafter(model)
+        stack.callback(torch.set_num_threads, torch.get_num_threads())
+        pool = ThreadPoolExecutor(threads, initializer=torch.set_num_threads, initargs=(1,))
+        stack.callback(pool.shutdown, wait=not on_ray, cancel_futures=True)
+        yield drafter, pool, threads
 
 
 def _begin(source: RecordingSource, model_description: bytes, tiers: Sequence[str]) -> _Transcript:
@@ -146,37 +152,22 @@ def _begin(source: RecordingSource, model_description: bytes, tiers: Sequence[st
     stat = source.recording.stat()
     identity = hashlib.sha256(model_description + b"%d %d" % (stat.st_size, stat.st_mtime_ns)).hexdigest()[:16]
     journal = DraftJournal(source.target.with_name(f".{source.target.name}.unfinished"), identity)
-    return _Transcript(source, journal, read_form(source.original, tiers) if source.original else None)
+    document = read_form(source.original, tiers) if source.original else None
+    return _Transcript(source, journal, document, RecordingStream(source.recording))
 
 
 def _pieces(transcript: _Transcript, lengths: dict[str, float]) -> Iterator[tuple[_Place, Piece]]:
     """Yield the pieces of a whole recording, or of the empty segments in its ELAN file."""
     if transcript.document is None:
-        window = SoundWindow(_blocks(transcript))
+        window = SoundWindow(transcript.sound.blocks())
         yield from ((("", ""), piece) for piece in cut(window, lengths))
         return
     offset = transcript.source.offset
     for tier, gaps in transcript.document.gaps.items():
-        window = SoundWindow(_blocks(transcript))  # the segments of different tiers may overlap
+        window = SoundWindow(transcript.sound.blocks())  # the segments of different tiers may overlap
         for gap in gaps:
             start, end = max(0, gap.start + offset), gap.end + offset
             yield from (((tier, gap.name), piece) for piece in cut(window, lengths, start, end))
-
-
-def _blocks(transcript: _Transcript) -> Iterator[Sound]:
-    """Yield a recording's sound as far as it can be decoded, and note in the `transcript` how far that was."""
-    samples = 0
-    try:
-        with transcript.source.recording.open("rb") as file, closing(audio.AudioFile(file)) as opened:
-            transcript.stated_seconds = opened.stated_seconds()
-            for block in opened.waveforms():
-                samples += len(block)
-                transcript.seconds = max(transcript.seconds, samples / audio.SAMPLE_RATE)
-                yield block
-    except InvalidDataError as error:
-        transcript.error = error
-    except OSError as error:
-        transcript.error = InvalidDataError(error.strerror or str(error))
 
 
 def _hear(drafter: Drafter, piece: Piece, known: Utterance | None) -> Utterance:
@@ -207,17 +198,17 @@ def _save(request: TranscriptionRequest, transcript: _Transcript, report: Listen
         moved = None if request.is_download else (source.original.parent, source.target.parent)
         content = transcript.document.filled(texts, moved)
         gaps = [(tier, gap) for tier, found in transcript.document.gaps.items() for gap in found]
-        mute = [_clock(gap.start) for tier, gap in gaps if not texts.get((tier, gap.name))]
+        mute = [clock(gap.start) for tier, gap in gaps if not texts.get((tier, gap.name))]
         summary = f"filled {len(gaps) - len(mute):,} of {pluralize(len(gaps), 'empty segment')}"
         summary += f"; no speech was heard at {abbreviate(mute)}" if mute else ""
     else:
         spoken = [each for each in transcript.results["", ""] if each.text]
-        content = formats.render(request.form, spoken, transcript.seconds, _media_link(request, source))
-        summary = f"{pluralize(len(spoken), 'segment')} in {_clock(transcript.seconds)}"
-    if transcript.error:
-        report(
-            Notice(f"warning: {source.name} is transcribed only to {_clock(transcript.seconds)}: {transcript.error}")
-        )
+        link = media_link(source.recording, None if request.is_download else source.target.parent)
+        content = formats.render(request.form, spoken, transcript.sound.seconds, link)
+        summary = f"{pluralize(len(spoken), 'segment')} in {clock(transcript.sound.seconds)}"
+    if transcript.sound.error:
+        reached = clock(transcript.sound.seconds)
+        report(Notice(f"warning: {source.name} is transcribed only to {reached}: {transcript.sound.error}"))
     if request.form in (TranscriptFormat.SRT, TranscriptFormat.VTT):
         drafts.record_file(source.target, content)
     if not source.target.exists():  # somebody may have saved a file of this name meanwhile
@@ -228,19 +219,6 @@ def _save(request: TranscriptionRequest, transcript: _Transcript, report: Listen
     report(Notice(f"{name}: {summary}", Topic.TRANSCRIBED, details={"file": str(source.target)}))
 
 
-def _media_link(request: TranscriptionRequest, source: RecordingSource) -> dict[str, str]:
-    """Return the attributes by which ELAN finds a source's recording."""
-    recording = source.recording
-    kind = "audio/x-wav" if recording.suffix.lower() == ".wav" else mimetypes.guess_type(recording.name)[0]
-    folder = recording.parent if request.is_download else source.target.parent
-    # ELAN does not decode the escapes of a URL.
-    path = recording.name if request.is_download else recording.as_posix().removeprefix("/")
-    return {
-        "MEDIA_URL": f"file:///{path}",
-        "MIME_TYPE": kind or "unknown",
-        "RELATIVE_MEDIA_URL": relative_url(recording, folder),
-    }
-
-
-def _clock(seconds: float) -> str:
+def clock(seconds: float) -> str:
+    """Return a time within a recording as in "1:02:03"."""
     return str(timedelta(seconds=round(seconds)))

@@ -1,7 +1,8 @@
 """Put drafts into the empty segments of a person's own ELAN file, and change nothing else that the person wrote."""
 
+import mimetypes
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 from xml.etree.ElementTree import Element, SubElement
@@ -34,6 +35,7 @@ class ElanForm:
     """
 
     def __init__(self, text: str, wanted: Sequence[str] = ()) -> None:
+        self.text = text
         self.annotations = elan.parse(text)
         self._root = elan.parse_xml(text)
         self._tiers = {each.get("TIER_ID", ""): each for each in self._root.iter("TIER")}
@@ -68,12 +70,22 @@ class ElanForm:
         names = (each.get("ANNOTATION_ID", "") for each in empty)
         return (Gap(*self._spans[each], each) for each in names if each in self._spans)
 
-    def filled(self, texts: Mapping[tuple[str, str], str], moved: tuple[Path, Path] | None) -> bytes:
+    def speaker_of(self, tier: str) -> str:
+        """Return the name of the person whose words a tier holds, or ""."""
+        return elan.speaker_of(tier, self._tiers)
+
+    def filled(
+        self,
+        texts: Mapping[tuple[str, str], str],
+        moved: tuple[Path, Path] | None,
+        written: Container[tuple[str, str]] = (),
+    ) -> bytes:
         """Return the file with the drafts in its gaps. Call this once.
 
         Args:
             texts: The draft for each gap, by its tier and its name.
             moved: The folder of the original and that of the copy, if the copy is to find the recordings from there.
+            written: The gaps whose texts people have written, and which are therefore not marked as drafts.
         """
         header = self._root.find("HEADER")
         assert header is not None, "a file without one names no units"
@@ -91,7 +103,7 @@ class ElanForm:
                 target = f"a{count}"
                 value = add_annotation(self._tiers[tier], target, {"ANNOTATION_REF": name})
             value.text = text
-            marks.append(drafts.mark(tier, target, text))
+            marks += [] if (tier, name) in written else [drafts.mark(tier, target, text)]
         earlier = _child(header, "PROPERTY", NAME=drafts.PROPERTY)
         earlier.text = " ".join([*(earlier.text or "").split(), *marks])
         _child(header, "PROPERTY", NAME=_LAST_ID).text = str(count)
@@ -99,6 +111,18 @@ class ElanForm:
             assert moved is not None
             link.set("RELATIVE_MEDIA_URL", relative_url(moved[0] / link.attrib["RELATIVE_MEDIA_URL"], moved[1]))
         return to_xml(self._root)
+
+
+def media_link(recording: Path, folder: Path | None) -> dict[str, str]:
+    """Return the attributes by which an ELAN file in `folder` finds its recording, or without one, a file beside it."""
+    kind = "audio/x-wav" if recording.suffix.lower() == ".wav" else mimetypes.guess_type(recording.name)[0]
+    # ELAN does not decode the escapes of a URL.
+    path = recording.as_posix().removeprefix("/") if folder else recording.name
+    return {
+        "MEDIA_URL": f"file:///{path}",
+        "MIME_TYPE": kind or "unknown",
+        "RELATIVE_MEDIA_URL": relative_url(recording, folder or recording.parent),
+    }
 
 
 def relative_url(file: Path, folder: Path) -> str:

@@ -52,6 +52,10 @@ def to_xml(root: Element) -> bytes:
     return document + b"\n"
 
 
+def _tiers_of(drafts: Sequence[Utterance]) -> list[str]:
+    return sorted({each.tier for each in drafts}, key=lambda name: (name == TIER, TIER in name)) or [TIER]
+
+
 def _span(draft: Utterance, mark: str) -> str:
     times = (round(1000 * each) for each in draft[:2])
     clocks = (f"{ms // 3_600_000:02}:{ms // 60_000 % 60:02}:{ms // 1000 % 60:02}{mark}{ms % 1000:03}" for ms in times)
@@ -73,7 +77,7 @@ def _table(drafts: Sequence[Utterance]) -> str:
 
 
 def _textgrid_lines(drafts: Sequence[Utterance], seconds: float) -> Iterator[str]:
-    tiers = {TIER: [each[:3] for each in drafts]}
+    tiers = {name: [each[:3] for each in drafts if each.tier == name] for name in _tiers_of(drafts)}
     if any(each.words for each in drafts):
         tiers[WORD_TIER] = [word[:3] for each in drafts for word in each.words]
         tiers[CONFIDENCE_TIER] = [(each.start, each.end, _confidence(each)) for each in drafts]
@@ -99,9 +103,11 @@ def _elan_document(drafts: Sequence[Utterance], media: Mapping[str, str]) -> Ele
     SubElement(header, "MEDIA_DESCRIPTOR", dict(media))
     slots = SubElement(root, "TIME_ORDER")
     tiers = {}
-    for name in [TIER, *(_CONSTRAINTS if any(each.words for each in drafts) else ())]:
-        parent = {} if name == TIER else {"PARENT_REF": TIER}
-        tiers[name] = SubElement(root, "TIER", parent, TIER_ID=name, LINGUISTIC_TYPE_REF=name, ANNOTATOR="Hydra")
+    for name in [*_tiers_of(drafts), *(_CONSTRAINTS if any(each.words for each in drafts) else ())]:
+        about = ({"PARENT_REF": TIER} if name in _CONSTRAINTS else {}) | (
+            {"ANNOTATOR": "Hydra"} if TIER in name else {}
+        )
+        tiers[name] = SubElement(root, "TIER", about, TIER_ID=name, LINGUISTIC_TYPE_REF=name)
     count = 0
 
     def slot(seconds: float) -> str:
@@ -119,7 +125,7 @@ def _elan_document(drafts: Sequence[Utterance], media: Mapping[str, str]) -> Ele
         start = slot(draft.start)  # ELAN expects the slots in the order of their times
         for word in draft.words:
             annotate(WORD_TIER, word.text, TIME_SLOT_REF1=slot(word.start), TIME_SLOT_REF2=slot(word.end))
-        whole = annotate(TIER, draft.text, TIME_SLOT_REF1=start, TIME_SLOT_REF2=slot(draft.end))
+        whole = annotate(draft.tier, draft.text, TIME_SLOT_REF1=start, TIME_SLOT_REF2=slot(draft.end))
         if draft.words:
             annotate(CONFIDENCE_TIER, _confidence(draft), ANNOTATION_REF=whole)
     SubElement(header, "PROPERTY", NAME="lastUsedAnnotationId").text = str(count)

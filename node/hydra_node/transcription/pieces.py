@@ -2,11 +2,16 @@
 
 import math
 from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
+from hydra_node.datasets import audio
+from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.models.exported.ctc_decoding import is_steady
 from hydra_node.models.exported.recognizer import FRAME, RATE, find_pieces
 
@@ -23,6 +28,37 @@ class Piece(NamedTuple):
     offset: float
     start: float
     end: float
+
+
+@dataclass
+class RecordingStream:
+    """Decodes the recording in a `file` as far as that is possible, and notes how far that was.
+
+    Attributes:
+        seconds: How much has been decoded.
+        stated_seconds: The length that the file states, or 0.
+        error: What has ended the recording early.
+    """
+
+    file: Path
+    seconds: float = 0
+    stated_seconds: float = 0
+    error: InvalidDataError | None = None
+
+    def blocks(self) -> Iterator[Sound]:
+        """Yield the sound from its beginning, in stretches of some seconds."""
+        samples = 0
+        try:
+            with self.file.open("rb") as file, closing(audio.AudioFile(file)) as opened:
+                self.stated_seconds = opened.stated_seconds()
+                for block in opened.waveforms():
+                    samples += len(block)
+                    self.seconds = max(self.seconds, samples / RATE)
+                    yield block
+        except InvalidDataError as error:
+            self.error = error
+        except OSError as error:
+            self.error = InvalidDataError(error.strerror or str(error))
 
 
 class SoundWindow:

@@ -156,3 +156,22 @@ def test_reading_only_test_sentences_does_not_make_a_stranger_the_test_speaker()
     pairs = np.array([*((row // 20, row) for row in range(600)), *crafted])
     job, _ = splits_of(pairs)
     assert set(pairs[job.validation, 0]) != {99}
+
+
+def test_an_archive_moves_no_read_sentence_and_no_accepted_draft_is_held_out() -> None:
+    read = recordings(read_in_a_campaign(30, 200, 900).tolist())
+    columns = (*SPEECH, Column("source_recording", "text", "unused"), Column("accepted_draft", "text", "unused"))
+    archive = [
+        {"audio": np.full(161, row, np.int16), "text": f"Part {row}.", "client_id": None}
+        | {"source_recording": f"story {row // 20}", "accepted_draft": "yes" if row % 2 else None}
+        for row in range(600)
+    ]
+    rows = [each | {"source_recording": None, "accepted_draft": None} for each in read] + archive
+
+    before, after = split_rows(SPEECH, read), split_rows(columns, rows)
+
+    assert set(before.validation) == {each for each in after.validation if each < len(read)}
+    tested, trained = ([rows[at] for at in part if at >= len(read)] for part in (after.validation, after.training))
+    assert tested and not any(each["accepted_draft"] for each in tested)
+    assert sum(bool(each["accepted_draft"]) for each in trained) > 200
+    assert {each["source_recording"] for each in tested}.isdisjoint(each["source_recording"] for each in trained)

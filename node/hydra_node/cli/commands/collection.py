@@ -1,13 +1,16 @@
 """`hydra-node collection`: change what a hosted network collects."""
 
+from collections import Counter, defaultdict
 from dataclasses import astuple, fields
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from hydra_node.cli.commands.transcribing import Format
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
+from hydra_node.collection.texts import TextState
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.roles.sponsor.campaigns.continuing import DEFAULT_DAYS
 from hydra_node.roles.sponsor.campaigns.editing import Sentence
@@ -86,6 +89,95 @@ def retire(
     (collection.restore_sentences if undo else collection.retire_sentences)(indices)
     text = f"{'restored' if undo else 'retired'} {pluralize(len(set(indices)), 'sentence')}"
     output.event("sentences_restored" if undo else "sentences_retired", text, indices=indices)
+
+
+def add_recordings(
+    number: NumberArgument,
+    files: Annotated[list[Path], typer.Argument(help="Recordings, videos, folders of them, or .eaf files to fill.")],
+    model: Annotated[str, typer.Option(help="Also draft them, with a model's folder or a job's number.")] = "",
+    tier: Annotated[list[str], typer.Option(help="Tier of an .eaf to fill. Default: its transcript.")] = [],
+    *,
+    client: Client,
+    output: Output,
+) -> None:
+    """Cut your own recordings into parts, which every confirmed person can then hear and write down.
+
+    Example: hydra-node collection add-recordings 1 interviews --model 2
+    """
+    count = client.collection(number).add_recordings(*files, tiers=tier)
+    output.event("recordings_added", f"{pluralize(count, 'new part')} can be written down on the phones", count=count)
+    if model:
+        draft(number, model, client, output)
+
+
+def draft(
+    number: NumberArgument,
+    model: Annotated[str, typer.Option(help="An exported speech model's folder, or a job's number.")],
+    client: Client,
+    output: Output,
+) -> None:
+    """Let a model draft the recordings that wait for a text. Repeating the command resumes it.
+
+    Example: hydra-node collection draft 1 --model 2
+    """
+    count = client.collection(number).draft(int(model) if model.isdecimal() else model)
+    output.event("drafted", f"drafted {pluralize(count, 'part')}", count=count)
+
+
+def recordings(number: NumberArgument, client: Client, output: Output) -> None:
+    """List the recordings that came without a text, and how far people have written down their parts.
+
+    Example: hydra-node collection recordings 1
+    """
+    states = defaultdict[str, Counter[str]](Counter)
+    for part in client.collection(number).parts():
+        states[part.recording or "(given by people)"][part.transcript.state] += 1
+    rows = [[name, *(counts[each] for each in TextState)] for name, counts in states.items()]
+    output.table("recordings", ("recording", *TextState), rows, "no recordings wait for a text")
+
+
+def transcripts(
+    number: NumberArgument,
+    out: Annotated[Path, typer.Option(help="New folder for the files.")],
+    form: Annotated[Format, typer.Option("--format", case_sensitive=False, help="Format of the files.")] = "eaf",
+    *,
+    client: Client,
+    output: Output,
+) -> None:
+    """Write the annotation files of your own recordings, with the texts that people have checked.
+
+    Example: hydra-node collection transcripts 1 --out corrected
+    """
+    files = client.collection(number).save_transcripts(out, format=form)
+    output.event("transcripts", f"{pluralize(len(files), 'file')} written to {out}", files=list(map(str, files)))
+
+
+def remove_recording(
+    number: NumberArgument,
+    name: Annotated[str, typer.Argument(help="Its name, as `collection recordings` lists it.")],
+    client: Client,
+    output: Output,
+) -> None:
+    """Erase one of your own recordings from a collection, with its drafts and texts.
+
+    Example: hydra-node collection remove-recording 1 canoe.wav
+    """
+    client.collection(number).remove_recording(name)
+    output.event("recording_removed", f"erased {name}", name=name)
+
+
+def consent(
+    number: NumberArgument,
+    file: Annotated[Path, typer.Argument(help="A recording of at most two minutes.")],
+    client: Client,
+    output: Output,
+) -> None:
+    """Let people who do not read hear what they agree to.
+
+    Example: hydra-node collection consent 1 consent.m4a
+    """
+    client.collection(number).set_spoken_consent(file)
+    output.event("consent_spoken", "phones now offer to play the consent")
 
 
 def reopen(

@@ -72,3 +72,22 @@ def remove(name: NameArgument, client: Client, output: Output) -> None:
     command = f"hydra-node host remove --invitation {invitation}"
     advice = f"so that they cannot join again under another name, close the code: {command}"
     output.event("person_removed", f"removed {removed}; {advice}", person=removed)
+
+
+def share_model(
+    job: Annotated[int | None, typer.Argument(min=1, help="An ended speech job's number.")] = None,
+    *,
+    stop: Annotated[bool, typer.Option("--stop", help="Share no model any more.")] = False,
+    client: Client,
+    output: Output,
+) -> None:
+    """Let confirmed people dictate to a speech model on the page. What they dictate is not kept.
+
+    Example: hydra-node people share-model 2
+    """
+    if stop == (job is not None):
+        raise typer.BadParameter("name either a job or --stop")
+    HostedNetwork(client).share_model(job)
+    output.event(
+        "shared", f"people can now dictate to the model of job {job}" if job else "no model is shared", job=job
+    )

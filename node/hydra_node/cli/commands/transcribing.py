@@ -17,15 +17,18 @@ def transcribe(
     form: Annotated[Format, typer.Option("--format", case_sensitive=False, help="Format of the drafts.")] = "eaf",
     tier: Annotated[list[str], typer.Option(help="Tier of an .eaf to fill. Default: its transcript.")] = [],
     threads: Annotated[int | None, typer.Option(min=1, max=1024, help="CPU threads. Default: all.")] = None,
+    ray: Annotated[
+        str, typer.Option(help='Address of a trusted Ray cluster to run the model on, such as "auto".')
+    ] = "",
     *,
     client: Client,
 ) -> None:
     """Draft the transcripts of recordings of any length, with times.
 
-    Writes one file for each recording. For an .eaf file, it writes a copy whose empty segments are filled. Nothing
-    leaves this computer. Repeating the command resumes it.
+    Writes one file for each recording. For an .eaf file, it writes a copy whose empty segments are filled. Without
+    --ray, nothing leaves this computer. Repeating the command resumes it.
 
     Example: hydra-node transcribe interviews --model model --out drafts
     """
     named = int(model) if model.isdecimal() else model
-    client.transcribe(*files, model=named, out=out, format=form, tiers=tier, threads=threads)
+    client.transcribe(*files, model=named, out=out, format=form, tiers=tier, threads=threads, ray=ray)

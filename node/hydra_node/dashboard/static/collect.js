@@ -61,12 +61,14 @@ export function campaignActions(page, tasks) {
   const question = `Close this collection? You keep all that has come${canChange ? ", and can reopen it later" : ""}.`;
   const link = (href, text) => h("a", { class: "button", href }, text);
   const prepare = () => startTask({ action: "dataset", number });
-  const isUseful = canReview && items > 0;
+  const isUseful = canReview && (items > 0 || page.parts > 0);
   return [
     buttonBar(
-      isUseful && [link(`#review/${number}?doubted=true`, "Review the data"), link(`#train/${number}`, "Train on it")],
+      isUseful && items > 0 && link(`#review/${number}?doubted=true`, "Review the data"),
+      isUseful && link(`#train/${number}`, "Train on it"),
       isUseful && datasetButtons(task, isOpen, prepare),
-      canChange && button("more", isOpen ? "Ask for more" : "Reopen the collection", askForMore, { kind: "plain" }),
+      page.takes_uploads &&
+        button("more", isOpen ? "Ask for more" : "Reopen the collection", askForMore, { kind: "plain" }),
       isOpen &&
         button("close", "Close the collection", () => command("cancel", { number }), { question, kind: "plain" }),
     ),
@@ -90,7 +92,7 @@ at("reopen-hide").addEventListener("click", () => {
 });
 
 /** Keep the form up to date that reopens a collection or raises its target. It hides once its `task` has succeeded. */
-export function showReopening({ number, sentence_changes: hasSentences }, task) {
+export function showReopening({ number, sentence_changes: hasSentences, has_free_speech: isFree }, task) {
   if (number !== reopened || (isAwaitingRound && task?.state === "done")) {
     reopening.reset();
     reopening.hidden = true;
@@ -98,7 +100,7 @@ export function showReopening({ number, sentence_changes: hasSentences }, task) 
   reopened = number;
   if (isAwaitingRound || task?.state === "running") reopening.hidden = task?.state === "done";
   isAwaitingRound = task?.state === "running";
-  showFieldsets(reopening, hasSentences ? "speech" : "examples");
+  showFieldsets(reopening, hasSentences || isFree ? "speech" : "examples");
   showFormTask(reopening, `reopen-${number}`, task);
 }
 

@@ -27,7 +27,7 @@ export function datasetButtons(task, isOpen, prepare) {
 /** Return the `campaigns` that are the user's own and have data, as pairs of an ID and a text for `checkboxes`. */
 export const usableCampaigns = (campaigns) =>
   campaigns
-    .filter((each) => each.is_own && each.items > 0)
+    .filter((each) => each.is_own && (each.items > 0 || each.parts > 0))
     .map((each) => [each.number, each.title ?? `Collection ${each.number}`]);
 
 let redraw = () => {};

@@ -11,6 +11,7 @@ import { besideOthers, modelPanel, showTryBox } from "./results.js";
 import { showSentences } from "./sentences.js";
 import { button } from "./tasks.js";
 import { assessment, curves, tiles } from "./training.js";
+import { sharingPanel, showConsent, showTranscripts } from "./transcripts.js";
 
 const NOTHING_TRAINED = "No step has been finished yet, so you will probably get no model.";
 
@@ -22,7 +23,7 @@ export function clear() {
     place.replaceChildren();
     place.removeAttribute("data-key");
   }
-  for (const id of ["reopen", "job-sentences"]) at(id).hidden = true;
+  for (const id of ["reopen", "job-sentences", "job-texts", "consent"]) at(id).hidden = true;
   delete at("job-page").dataset.stage;
   show("job-title", "Loading …");
 }
@@ -33,6 +34,8 @@ export function job({ page, tasks, group }) {
   const title = page.title ?? named(page);
   show("job-title", bdi(title), " ", phase(page));
   document.title = `${title} · Hydra`;
+  if (page.kind !== "campaign")
+    part("sharing", [group?.speech_models, group?.shared_job], () => group && sharingPanel(page.number, group));
   if (page.kind === "model") return earlierModel(page, tasks);
   part("summary", page, () => summary(page));
   if (page.kind === "training") trainingJob(page, tasks, group);
@@ -98,19 +101,22 @@ function campaign(page, tasks, group) {
     part("audits", page.pay, () => page.pay && payForData(page.pay));
     return part("actions", canReview, () => canReview && buttonBar(review));
   }
-  const actionData = [isOpen, canReview, page.can_change, page.items > 0, tasks[`dataset-${number}`]];
+  const actionData = [isOpen, canReview, page.can_change, page.items > 0, page.parts > 0, tasks[`dataset-${number}`]];
   part("actions", actionData, () => campaignActions(page, tasks));
   part("withdrawn", page.withdrawn_items, () => page.withdrawn_items > 0 && withdrawnPanel(page));
   showReopening(page, tasks[`reopen-${number}`]);
   showSentences(page, tasks[`sentences-${number}`]);
+  showTranscripts(page, tasks, group);
+  showConsent(page, tasks[`consent-${number}`]);
+  const isArchive = page.takes_uploads === false;
   const everybody = group?.people ?? [];
-  const codes = isOpen && group?.is_owner && group.invitations;
+  const codes = (isOpen || page.parts > 0) && group?.is_owner && group.invitations;
   part("outcome", [codes, page.title], () => codes && codeChooser("job-outcome", group, page.title));
   part("people", everybody, () => waitingPeople(everybody));
   part(
     "audits",
     [contributions, everybody],
-    () => contributions && contributionTables(contributions, everybody, group?.code_names),
+    () => contributions && !isArchive && contributionTables(contributions, everybody, group?.code_names),
   );
 }
 
@@ -138,7 +144,9 @@ function summary(page) {
     h("p", { class: "lead" }, origin),
     title === null && hint("Waiting for the description …"),
     stopped ? stoppedNotice(stopped) : ended && page.phase !== "settled" && facts(["ended because", ended]),
-    !hasResult && tileList(page.kind === "training" ? tiles(page) : paidOrCollected(page)),
+    !hasResult &&
+      page.takes_uploads !== false &&
+      tileList(page.kind === "training" ? tiles(page) : paidOrCollected(page)),
   ];
 }
 

@@ -49,7 +49,13 @@ export function campaignList(campaigns) {
   const columns = [
     [isHosted() ? "Collection" : "Campaign", (each) => title(each, `by ${each.sponsor.name}`)],
     ["Status", phase],
-    ["Received", (each) => progress(each.items, each.items_wanted, "items")],
+    [
+      "Received",
+      (each) =>
+        each.parts > 0 && !each.items_wanted
+          ? `${count(each.parts)} parts`
+          : progress(each.items, each.items_wanted, "items"),
+    ],
     !isHosted() && ["Reward", (each) => amount(each.reward_wei), "number"],
   ];
   return h("div", { class: "panel listing" }, table("Data campaigns", columns, campaigns));

@@ -138,6 +138,7 @@ const PERSON_COLUMNS = [
     ],
   ],
   ["Items given", (each) => count(each.items), "number"],
+  ["Texts written", (each) => count(each.texts), "number"],
   ["Samples trained", (each) => count(each.samples), "number"],
   ["Actions", personButtons],
 ];

@@ -55,12 +55,13 @@ export function results({ page }) {
 
 /**
  * Create the panel that lists a job beside the other `jobs` with the same metric, with buttons to compare their models
- * on the same data. Return null if there is no such job.
+ * on the same data. Without such a job, there is only the result of the `task` that compares, if any.
  */
 export function besideOthers(number, jobs, task) {
   const own = jobs.find((job) => job.number === number)?.score;
   const comparable = jobs.filter((job) => job.score.metric === own?.metric);
-  if (comparable.length < 2) return null;
+  const compared = task?.result.outcome && outcome(task.result.outcome, `Compared with job ${task.action.earlier}`);
+  if (comparable.length < 2) return [progress(`compare-${number}`, task), compared];
   const compare = (job) => {
     const start = () => startTask({ action: "compare", number, earlier: job.number });
     return job.number === number
@@ -73,7 +74,7 @@ export function besideOthers(number, jobs, task) {
       scoreTable(comparable, ["On the same data", compare]),
       progress(`compare-${number}`, task),
     ),
-    task?.result.outcome && outcome(task.result.outcome, `Compared with job ${task.action.earlier}`),
+    compared,
   ];
 }
 

@@ -133,10 +133,10 @@ export function showFormTask(form, name, task) {
   });
 }
 
-/** Show and enable only the fieldsets of a form whose `data-when` is this `value`. */
+/** Show and enable only the fieldsets of a form whose `data-when` lists this `value`. */
 export function showFieldsets(form, value) {
   for (const each of form.querySelectorAll("fieldset[data-when]")) {
-    each.disabled = each.dataset.when !== value;
+    each.disabled = !each.dataset.when.split(" ").includes(value);
     each.hidden = each.disabled;
   }
 }

@@ -1,13 +1,18 @@
 """Bring segments to the length of an utterance: cut long ones where a finer tier has times, and join single words."""
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextvars import ContextVar
 from itertools import accumulate, pairwise
+from pathlib import Path
 
 from hydra_node.datasets.annotations import Segment, Tier, marks
 
 _PAUSE_SECONDS = 0.4  # longer than the closure of any consonant
 _SLACK_SECONDS = 0.1  # by which tiers that were aligned apart may disagree
+
+aligner = ContextVar[Callable[[Path, Segment], list[Segment]] | None]("aligner", default=None)
+"""Set by a caller that has a speech model: returns the words of a segment of a recording with their times, or none."""
 
 
 def join_words(words: Sequence[Segment], max_seconds: float) -> list[Segment]:

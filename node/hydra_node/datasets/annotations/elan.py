@@ -49,7 +49,7 @@ def parse(text: str) -> Annotations:
         unchecked = _erase_drafts(element, marks) if marks else 0
         texts = _texts_by_span(element, spans)
         untimed = len(list(filter(None, texts.pop(None, ()))))
-        speaker = _speaker(name, elements)
+        speaker = speaker_of(name, elements)
         segments = [Segment(*span, one_line(" ".join(each)), speaker, name) for span, each in texts.items() if span]
         found.append(Tier(name, sorted(segments), kind, kind in listed, untimed, unchecked))
     return Annotations(found, list(_media(root)))
@@ -128,7 +128,7 @@ def _in_order(annotations: Sequence["Element"]) -> Iterator["Element"]:
         yield from reversed(chain)
 
 
-def _speaker(name: str, elements: Mapping[str, "Element"]) -> str:
+def speaker_of(name: str, elements: Mapping[str, "Element"]) -> str:
     """Return the participant of a tier or of the nearest tier above it, or else the speaker in one of their names."""
     line = [name]
     while (parent := elements[line[-1]].get("PARENT_REF", "")) in elements and len(line) < _MAX_DEPTH:

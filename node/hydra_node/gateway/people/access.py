@@ -9,9 +9,11 @@ asks for a ticket, which stands for the secret in the opening of one socket, and
 """
 
 import asyncio
+import base64
 import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
@@ -20,11 +22,13 @@ from aiohttp.typedefs import Handler
 from cachetools import TTLCache
 
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.collection import files
 from hydra_node.collection.folder import Collections
+from hydra_node.datasets import audio
 from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.web.server import read_json
 
-GUARDED = ("/data/", "/listening", "/compute/", "/people/")
+GUARDED = ("/data/", "/listening", "/texts", "/dictation", "/compute/", "/people/")
 """The URL prefixes on a host's page whose requests must carry the secret of a person's link.
 
 All other routes serve only Hydra's own code, or check a secret themselves.
@@ -69,6 +73,7 @@ class HostedPeople:
         collections: Where the host keeps what its people give.
         owner: The account of the host's owner, whose collections get a further campaign when they need one.
         first_registry: The address of the contract for submissions on the host's first chain.
+        shared_model: Returns the folder of the speech model to which confirmed people may dictate, or None.
     """
 
     book: PeopleStore
@@ -77,6 +82,7 @@ class HostedPeople:
     collections: Collections
     owner: str = ""
     first_registry: str = ""
+    shared_model: Callable[[], Path | None] = lambda: None
 
 
 class _Application(msgspec.Struct):
@@ -84,6 +90,12 @@ class _Application(msgspec.Struct):
     name: Annotated[str, msgspec.Meta(max_length=200)]
     consent: Literal[True]
     attempt: Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{32})?$")] = ""
+
+
+class _ConsentRequest(msgspec.Struct):
+    code: str = ""
+    collection: Annotated[int, msgspec.Meta(ge=0, lt=10**18)] = 0  # or else the latest that has a spoken consent
+    with_sound: bool = False
 
 
 def person_of(request: web.Request) -> Person:
@@ -123,12 +135,14 @@ class AccessApi:
     def __init__(self, people: HostedPeople) -> None:
         self._people = people
         self._joining = asyncio.Lock()  # a whole class joins at once, and must not take all threads
+        self._reading_consent = asyncio.Lock()
         self._tickets = TTLCache[str, str](MAX_TICKETS, TICKET_SECONDS)  # the secret for which each stands
 
     def routes(self) -> list[web.RouteDef]:
         """Return the HTTP routes for joining, for a person's own profile, and for the ticket that opens a WebSocket."""
         return [
             web.post("/people", self._join),
+            web.post("/consent", self._spoken_consent),
             web.get("/people/me", self._describe),
             web.post("/people/tickets", self._issue_ticket),
         ]
@@ -176,6 +190,27 @@ class AccessApi:
                     raise web.HTTPForbidden(text="This code is closed or incomplete. Ask the organizer for a new one.")
                 person = await asyncio.to_thread(book.join, application.name, *code, application.attempt)
         return web.json_response(_profile(person) | {"secret": person.secret})
+
+    async def _spoken_consent(self, request: web.Request) -> web.StreamResponse:
+        """Say whether a collection's consent can be heard, and return it on request. A group's code suffices."""
+        asked = await read_json(request, _ConsentRequest)
+        is_member = _PERSON in request and person_of(request).state is not PersonState.REMOVED
+        if not is_member and self._people.find_code(asked.code) is None:
+            raise web.HTTPForbidden(text="This code is closed or incomplete. Ask the organizer for a new one.")
+
+        def answer() -> dict[str, Any]:
+            spoken = [each for each in self._people.collections.all() if each.state.spoken_consent]
+            chosen = next((each for each in reversed(spoken) if asked.collection in (0, each.number)), None)
+            if chosen is None or not asked.with_sound:
+                return {"is_spoken": chosen is not None}
+            try:
+                clips = [files.read_clip(chosen.path, each) for each in chosen.state.spoken_consent]
+            except files.DamagedFileError:  # whose message names the host's folders
+                raise web.HTTPNotFound(text="The host cannot read this. Tell the organizer.") from None
+            return {"is_spoken": True, "clip": base64.b64encode(b"".join(map(audio.to_bytes, clips))).decode()}
+
+        async with self._reading_consent:
+            return web.json_response(await asyncio.to_thread(answer))
 
     async def _describe(self, request: web.Request) -> web.StreamResponse:
         return web.json_response(_profile(person_of(request)))

@@ -6,7 +6,8 @@ from functools import partial
 
 from hydra_node.chain.bindings.events import Revealed, Revoked
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.collection.folder import TABLE_FILE, Collection, Collections
+from hydra_node.collection import parts
+from hydra_node.collection.folder import TABLE_FILE, TEXTS_TABLE_FILE, Collection, Collections
 from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns.review import indexing, intake, recording
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
@@ -22,6 +23,7 @@ async def keep_indexed(
     Then `on_change` is called with the collection, in a thread.
     """
     seen: dict[int, object] = {}
+    tabled: dict[int, object] = {}
     history = client.history
 
     def update(collection: Collection) -> None:
@@ -37,6 +39,10 @@ async def keep_indexed(
             write_table(ledger, collection)
             on_change(collection)
             seen[collection.number] = version
+        texts = (version, collection.state.texts.changes, (collection.path / TEXTS_TABLE_FILE).exists())
+        if collection.terms.recording_column and tabled.get(collection.number) != texts:
+            parts.write_table(collection)
+            tabled[collection.number] = texts
 
     def update_all() -> None:
         for collection in collections.all():

@@ -2,11 +2,14 @@
 
 The page keeps the votes in a review store like a sponsor's, but stores no recordings for it. The sponsor's `review`
 package has the rules of voting, and passes the votes on to the sponsor's own store.
+
+A listener who hears other words than the sentence can correct it instead. That is a vote to keep the clip, with a text
+that the collection stores like any other, and which the next listener is shown.
 """
 
 import asyncio
 from enum import StrEnum, auto
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 from aiohttp import web
@@ -15,13 +18,16 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.enums import Kind
+from hydra_node.collection import parts
 from hydra_node.collection.folder import Collection
+from hydra_node.collection.texts import clean_text
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data.campaigns import MAX_WORKERS, PROMPT_SIDE
 from hydra_node.gateway.data.previews import preview_row
 from hydra_node.gateway.people.access import person_of, reload_person
 from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
+from hydra_node.gateway.people.writing import special_letters
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import download_policy, policy_source
 from hydra_node.roles.sponsor import rounds
@@ -42,6 +48,7 @@ class _Request(msgspec.Struct, forbid_unknown_fields=True):
     campaign: Annotated[int, msgspec.Meta(ge=1, lt=2**31)]
     ticket: str = ""
     verdict: ItemVerdict = ItemVerdict.SKIP
+    text: str | None = None  # with a vote to keep: the words that the listener has heard
 
 
 class ListeningApi:
@@ -105,13 +112,18 @@ class ListeningApi:
         history, collection = self._client.history, self._ledger.collection(asked.campaign)
         campaign = rounds.current_campaign(history, collection) if collection else asked.campaign
         is_running = delivery is not None and campaign is not None and not job_state(history, campaign).ended_at
-        may_listen = is_running and person.state is PersonState.CONFIRMED
+        has_sentences = not (collection and collection.terms.has_free_speech)  # other clips are heard in `writing`
+        may_listen = is_running and has_sentences and person.state is PersonState.CONFIRMED
         if asked.action is _Action.STATUS:
             return {"may_listen": may_listen}
         if delivery is None or not may_listen:
             raise HydraError("only people whom the organizer has confirmed can listen, until the campaign ends")
         listener = votes.ClipListener(asked.campaign, person.account)
         if asked.action is _Action.VOTE:
+            held = votes.held_clip(self._ledger, listener)
+            is_heard = asked.verdict is ItemVerdict.KEEP and asked.text is not None
+            if collection and held and held.ticket == asked.ticket and is_heard:
+                _correct(collection, held, person.account, asked.text or "")
             votes.cast_vote(self._ledger, listener, asked.ticket, asked.verdict)
             return {}
         intake.add_withdrawals(self._ledger, self._client.history, asked.campaign)
@@ -123,5 +135,42 @@ class ListeningApi:
             votes.cast_vote(self._ledger, listener, clip.ticket, ItemVerdict.SKIP)
             return {}
         cells = items.parse(delivery.columns, item)
+        correctable = {}
+        if collection and (read := _read_clip(collection, clip)):
+            cells[read.column] = collection.state.texts.of(read.clip).text or read.sentence
+            correctable = {"text": cells[read.column], "letters": special_letters(collection)}
         # A preview omits the columns of groups, such as the speaker's name.
-        return {"ticket": clip.ticket, "cells": preview_row(delivery.columns, cells, PROMPT_SIDE)}
+        return {"ticket": clip.ticket, "cells": preview_row(delivery.columns, cells, PROMPT_SIDE)} | correctable
+
+
+class _ReadClip(NamedTuple):
+    """The file of a recording, its `sentence` and that one's `column`, and the listeners who have found it right."""
+
+    clip: str
+    sentence: str
+    column: str
+    confirmed_by: list[str]
+
+
+def _read_clip(collection: Collection, assigned: votes.AssignedClip) -> _ReadClip | None:
+    sound, text = collection.terms.recording_column, collection.terms.text_column
+    upload = next(iter(collection.state.with_payload(assigned.payload)), None)
+    row = upload.rows[assigned.item] if upload else None
+    if not (sound and text and upload and row):
+        return None
+    cast = upload.voted.votes if upload.voted else ()
+    listeners = [each.listener for each in cast if (each.item, each.verdict) == (assigned.item, ItemVerdict.KEEP)]
+    return _ReadClip(row[sound.name], row[text.name], text.name, listeners)
+
+
+def _correct(collection: Collection, assigned: votes.AssignedClip, account: str, text: str) -> None:
+    """Store the words that a listener has heard, if the listener or anybody before has found the sentence wrong."""
+    read = _read_clip(collection, assigned)
+    if read is None:
+        return
+    if not clean_text(text):
+        raise HydraError("the text is empty", remedy="write only what is said")
+    if collection.state.texts.of(read.clip).writings:
+        parts.write_texts(collection, read.clip, {account: text})
+    elif clean_text(text) != clean_text(read.sentence):  # whoever has found the sentence right disagrees
+        parts.write_texts(collection, read.clip, dict.fromkeys(read.confirmed_by, read.sentence) | {account: text})

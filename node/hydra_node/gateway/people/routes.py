@@ -68,6 +68,7 @@ class PeopleDataApi(CampaignApi):
         state = collection.state
         return super()._describe(number, policy) | {
             "prompts_cid": first_prompts_cid(state),
+            "has_spoken_consent": bool(state.spoken_consent),
             "prompts_version": state.prompt_changes,
             "items_wanted": state.items_wanted,
             "items_submitted": self._offers.kept(collection).total(),

@@ -52,9 +52,9 @@ export function showFacts(id, facts) {
   at(id).replaceChildren(...known.flatMap(([name, value]) => [h("dt", {}, name), h("dd", {}, h("bdi", {}, value))]));
 }
 
-/** Return a button that passes the files that the visitor picks to `onFiles`, and reports below the data form. */
-export function filePicker(text, attributes, onFiles) {
-  const change = reporting("add-status", async ({ target }) => {
+/** Return a button that passes the files that the visitor picks to `onFiles`, and reports in the element `status`. */
+export function filePicker(text, attributes, onFiles, status = "add-status") {
+  const change = reporting(status, async ({ target }) => {
     try {
       return target.files.length > 0 ? await onFiles([...target.files]) : "";
     } finally {

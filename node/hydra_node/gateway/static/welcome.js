@@ -1,6 +1,7 @@
 // What a host's page shows until it knows who is there: join with a class's code, open one's own link, or go on.
 // Loading a link changes nothing on the host, because messengers load links to preview them.
 
+import { consentButton } from "./data/consent.js";
 import * as unsent from "./data/unsent.js";
 import { askVisitor, at, field, h, reporting } from "./dom.js";
 import { knownPeople, lastPerson, rememberPerson, switchTo } from "./person.js";
@@ -14,6 +15,11 @@ const JOIN_TIMEOUT_MS = 60_000; // a whole class joins at once
 const CLASS_LINK = /^#class=([0-9a-f]{32})/;
 const PERSON_LINK = /#person=([0-9a-f]{32})/;
 
+async function offerSpokenConsent(code) {
+  if (!code || !(await postJson("/consent", { code })).is_spoken) return;
+  at("join-spoken").replaceChildren(consentButton({ code }, "join-status"));
+}
+
 /** Show the screen on which a visitor joins, opens a personal link, or goes on as a person whom this browser knows. */
 export function mountWelcome() {
   const fragment = location.hash;
@@ -24,6 +30,7 @@ export function mountWelcome() {
   at("welcome").hidden = false;
   at("join-form").hidden = !localStorage.getItem(CODE);
   at("no-code").hidden = !at("join-form").hidden;
+  offerSpokenConsent(localStorage.getItem(CODE)).catch((error) => console.warn("The consent cannot be heard:", error));
   at("join-form").addEventListener("submit", reporting("join-status", join));
   at("link-form").addEventListener("submit", reporting("link-status", openLink));
   if (!fragment.startsWith("#person=")) return;

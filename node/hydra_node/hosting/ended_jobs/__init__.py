@@ -170,7 +170,7 @@ class EndedJobs:
         return history.latest(Certified, job_id=number) is not None
 
     def _has_withdrawals(self) -> bool:
-        return any(upload.withdrawn for each in self.folder.collections.all() for upload in each.uploads())
+        return any(each.state.withdrawals for each in self.folder.collections.all())
 
     def stop(self) -> None:
         """Cancel the jobs that have trained on a withdrawn item for as long as they may. Blocking."""

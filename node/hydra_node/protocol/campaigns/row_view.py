@@ -29,7 +29,7 @@ _CONTENT_ROLES = ("input", "prompt", "completion")
 _KINDS_BY_ROLE = {
     "input": {*_TEXT_KINDS, *_TABLE_KINDS, "image", "audio"},
     "label": {"category", "number"},
-    "prompt": {"text", "messages"},
+    "prompt": {"text", "messages", "image", "audio"},
     "completion": {"text", "messages"},
     "system": {"text"},
     "tools": {"text"},
@@ -61,7 +61,9 @@ class RowView:
         check_columns(self.columns)
         items.max_bytes(self.columns)
         for column in self.columns:
-            if column.kind not in _KINDS_BY_ROLE[column.role]:
+            # Only somebody who speaks can be prompted by a picture or a recording.
+            is_misplaced = column.role == "prompt" and column.kind not in _TEXT_KINDS and not self.has_free_speech
+            if column.kind not in _KINDS_BY_ROLE[column.role] or is_misplaced:
                 raise InvalidDataError(f"column {column.name[:80]!r}: {column.kind} cannot have the role {column.role}")
             has_classes = column.role == "label" and column.kind != "number"
             if has_classes and not 1 <= len(column.names) <= items.MAX_CLASSES:
@@ -78,10 +80,18 @@ class RowView:
     def content_columns(self) -> tuple[Column, ...]:
         """The columns compared to find duplicates: the recording if there is one, and otherwise inputs and texts.
 
-        Labels, groups, system prompts and transcripts only describe that content.
+        Labels, groups, system prompts, transcripts and what a speaker was asked only describe that content.
         """
-        recordings = tuple(column for column in self.columns if column.kind == "audio")
-        return recordings or tuple(column for column in self.columns if column.role in _CONTENT_ROLES)
+        return self._recordings or tuple(column for column in self.columns if column.role in _CONTENT_ROLES)
+
+    @cached_property
+    def has_free_speech(self) -> bool:
+        """Whether each item is a recording without a transcript, such as the answer to a picture or a question."""
+        return bool(self._recordings) and not with_role(self.columns, "completion")
+
+    @cached_property
+    def _recordings(self) -> tuple[Column, ...]:
+        return tuple(column for column in with_role(self.columns, "input") if column.kind == "audio")
 
     @cached_property
     def unchecked_columns(self) -> tuple[Column, ...]:
@@ -247,6 +257,8 @@ class RowView:
 
     @cached_property
     def _text_columns(self) -> list[Column]:
+        if self.has_free_speech:  # a question is not what its answer says
+            return []
         return [column for column in self.columns if column.kind in _TEXT_KINDS and column.role in _CONTENT_ROLES]
 
     @cached_property

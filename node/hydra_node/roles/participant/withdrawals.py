@@ -14,7 +14,6 @@ from hydra_node.chain.bindings.events import Revoked
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
 from hydra_node.collection.folder import Collections
-from hydra_node.collection.state import Upload
 from hydra_node.datasets import items, sharded
 from hydra_node.datasets.campaign_manifest import Manifest, Reference, load_reference, save
 from hydra_node.datasets.errors import InvalidDataError
@@ -74,23 +73,22 @@ def find_withdrawn(
 
 def withdrawn_from(collections: Collections | None, lineage: Lineage) -> set[RowOrigin]:
     """Return the submissions in a dataset's `lineage` that a host's `collections` know to be withdrawn."""
-    return {origin for origin, upload in _uploads_of(lineage, collections).items() if upload.withdrawn}
+    return {origin for origin, time in _withdrawal_times(lineage, collections).items() if time}
 
 
 def first_withdrawal(collections: Collections, lineage: Lineage) -> int | None:
     """Return the Unix time of the earliest withdrawal from a dataset's `lineage` in a host's `collections`, or None."""
-    uploads = _uploads_of(lineage, collections).values()
-    return min((each.withdrawn.time for each in uploads if each.withdrawn), default=None)
+    return min(filter(None, _withdrawal_times(lineage, collections).values()), default=None)
 
 
-def _uploads_of(lineage: Lineage, collections: Collections | None) -> dict[RowOrigin, Upload]:
-    """Return the upload of each submission in a lineage that one of the `collections` holds."""
+def _withdrawal_times(lineage: Lineage, collections: Collections | None) -> dict[RowOrigin, int]:
+    """Return when each submission in a lineage was withdrawn, or 0, as far as one of the `collections` knows it."""
     if collections is None or not lineage.origins:
         return {}
     require_migrated(collections)
     states = {(each.terms.network, at): each.state for each in collections.all() for at in each.state.campaigns}
     known = ((each, states.get((each.network, each.campaign))) for each in lineage.origins)
-    return {each: upload for each, state in known if state and (upload := state.with_submission(each.submission))}
+    return {each: time for each, state in known if state and (time := state.withdrawn_at(each.submission)) is not None}
 
 
 def apply_withdrawals(
@@ -114,7 +112,7 @@ def apply_withdrawals(
         identity = data.manifest.selection or identity
     origins = data.lineage.origins
     withdrawn = find_withdrawn(client, data.lineage, report, collections) if origins else set()
-    unknown = {each.network for each in origins.difference(_uploads_of(data.lineage, collections))}
+    unknown = {each.network for each in origins.difference(_withdrawal_times(data.lineage, collections))}
     if client and unknown:
         unknown.discard(network_name(client))
     if unknown:

@@ -51,6 +51,12 @@ def has_closed(history: EventStore, campaign: int) -> bool:
     return bool(job.ended_at or job.canceled_at) or history.now >= job.work_end
 
 
+def has_nothing_to_score(collection: Collection) -> bool:
+    """Return whether a collection is closed and holds only an archive, so that no campaign can change its dataset."""
+    state = collection.state
+    return state.is_closed and bool(state.texts.recordings) and not state.uploads
+
+
 def waiting_uploads(history: EventStore, collection: Collection) -> list[Upload]:
     """Return the uploads of a collection that no campaign has taken yet."""
     uploads = [each for each in collection.uploads() if each.needs_campaign]

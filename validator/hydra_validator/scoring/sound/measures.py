@@ -56,12 +56,15 @@ class ClipMeter:
     def measure(self, clips: Sequence[NDArray[np.int16]], sentences: Sequence[str]) -> list[ClipMeasures]:
         """Return the quality measures of each recording, given the sentence that it is supposed to say.
 
-        A clip consists of samples at 16 kHz. It may be empty, and lasts at most 30 seconds. A sentence may be any text.
+        A clip consists of samples at 16 kHz. It may be empty, and lasts at most 30 seconds. A sentence may be any text,
+        and is "" if the speaker had none.
         """
         return [self._measure(clip, text[:_MAX_CHARACTERS]) for clip, text in zip(clips, sentences, strict=True)]
 
     def _measure(self, clip: Clip, sentence: str) -> ClipMeasures:
         measures = _measure_signal(clip, letters=sum(map(str.isalnum, sentence)))
+        if not sentence:  # free speech has no pace to keep, and no sentence to fit
+            return measures.replace(seconds_per_letter=ClipMeasures(seconds=0).seconds_per_letter)
         if self.scorer is None or not clip.any():
             return measures
         gains = np.nan_to_num(self.scorer.gains(clip, sentence)).clip(-MAX_GAIN, MAX_GAIN)

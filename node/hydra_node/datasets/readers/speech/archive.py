@@ -34,7 +34,8 @@ _UNCHECKED = "that are as Hydra has drafted them"
 _REMEDIES = {
     _UNCHECKED: "once a person has checked those, rename their tier",
     _NO_RECORDING: "put the recordings and their annotations into one folder, under the same names, and choose that",
-    _TOO_LONG: "divide them at pauses in the program that made them, or add a tier with the times of their words",
+    _TOO_LONG: "divide them at pauses in the program that made them, or add a tier with the times of their words; "
+    "a job whose --model is an earlier export of the default speech model cuts them itself",
 }
 
 
@@ -77,7 +78,7 @@ class AnnotatedRecordings:
         self._read_tiers = Counter[str]()
         self._other_tiers: dict[str, None] = {}
         self._has_speakers = False
-        self._cut = 0
+        self._cut = self._aligned_count = 0
         with spool.open("w", encoding="ascii") as rows:
             for recording, claims in self._pair().items():
                 for number, (where, segment) in enumerate(self._parts(recording, claims), 1):
@@ -131,12 +132,11 @@ class AnnotatedRecordings:
         if not read:
             self._files_left_out[_NO_TRANSCRIPT] += [each.path.as_posix() for each in claims]
         self._other_tiers |= {tier.name: None for tier in present if tiers.spoken(tier)}
-        parts = [(each, claim) for claim, tier in read for each in self._segments(tier, present, claim)]
+        parts = [(each, claim) for claim, tier in read for each in self._segments(tier, present, claim, recording)]
         for segment, claim in sorted(parts):
-            start, end = (each + claim.pairing.offset for each in segment[:2])
             self._has_speakers |= bool(segment.speaker)
             self._read_tiers[segment.tier] += 1
-            yield f"{self._name(claim)} at {_clock(segment.start)}", segment._replace(start=start, end=end)
+            yield f"{self._name(claim)} at {_clock(segment.start)}", _shifted(segment, claim.pairing.offset)
 
     def _tiers_of(self, claim: _Claim, recording: Path) -> Sequence[Tier]:
         variant = ""
@@ -171,7 +171,7 @@ class AnnotatedRecordings:
                     remedy="move one of them out of the folder",
                 )
 
-    def _segments(self, tier: Tier, present: Sequence[Tier], claim: _Claim) -> Iterator[Segment]:
+    def _segments(self, tier: Tier, present: Sequence[Tier], claim: _Claim, recording: Path) -> Iterator[Segment]:
         """Yield the segments of a tier in lengths that can be trained on, and note those that cannot."""
         if tiers.role_of(tier) is tiers.TierRole.TRANSLATION:
             self._report(f"WARNING: the tier {tier.name[:80]!r} seems to be a translation, but is read as you ask")
@@ -183,11 +183,22 @@ class AnnotatedRecordings:
         for segment in segments:
             pieces = cutting.cut(segment, present, audio.MAX_SECONDS) if _is_too_long(segment) else [segment]
             self._cut += len(pieces) > 1
+            pieces = [each for piece in pieces for each in self._aligned(piece, recording, claim.pairing.offset)]
             for piece in pieces:
                 if _is_too_long(piece):
                     self._parts_left_out[_TOO_LONG].append(f"{claim.path.name} at {_clock(piece.start)}")
                 else:
                     yield piece
+
+    def _aligned(self, segment: Segment, recording: Path, offset: float) -> list[Segment]:
+        """Cut a segment that is too long where a speech model hears its words, if the caller has one."""
+        align = cutting.aligner.get()
+        if align is None or not _is_too_long(segment):
+            return [segment]
+        words = align(self._media.locate(recording), _shifted(segment, offset))
+        pieces = cutting.cut(segment, [Tier("", [_shifted(each, -offset) for each in words])], audio.MAX_SECONDS)
+        self._aligned_count += len(pieces) > 1
+        return pieces
 
     def _describe(self, name: str) -> None:
         """Report what is read and left out. Raises InvalidDataError if nothing is read."""
@@ -208,6 +219,8 @@ class AnnotatedRecordings:
             self._report("subtitles are taken as what is said; leave out any that are a translation or a summary")
         if self._cut:
             self._report(f"cut {self._cut:,} annotation(s) {_TOO_LONG} at the times of a finer tier")
+        if self._aligned_count:
+            self._report(f"cut {self._aligned_count:,} annotation(s) {_TOO_LONG} where the model hears their words")
         for reason, omission in omissions.items():
             self._report(
                 f"WARNING: left out {omission}; {_REMEDIES[reason]}" if reason in _REMEDIES else f"left out {omission}"
@@ -227,6 +240,10 @@ class AnnotatedRecordings:
 
     def _name(self, claim: _Claim) -> str:
         return self._files[claim.path][0].name
+
+
+def _shifted(segment: Segment, seconds: float) -> Segment:
+    return segment._replace(start=segment.start + seconds, end=segment.end + seconds)
 
 
 def _is_too_long(segment: Segment) -> bool:

@@ -121,15 +121,15 @@ function trim(waveform) {
 const player = document.querySelector("audio");
 
 /** Return a button that plays exactly the samples of `clip`. It gets the class "heard" once it has played them all. */
-export function playButton(clip) {
-  const click = reporting("add-status", () => play(clip, button));
+export function playButton(clip, status = "add-status") {
+  const click = reporting(status, () => play(clip, button));
   const seconds = (clip.length / SAMPLE_RATE).toFixed(1);
   const button = h("button", { type: "button", class: "secondary play", click }, t("Play ({seconds} s)", { seconds }));
   return button;
 }
 
 /** Return a button that plays the clip that `fetchClip` returns, and shows a failure in the element `status`. */
-export function fetchingPlayButton(fetchClip, status) {
+export function fetchingPlayButton(fetchClip, status, title = t("Play")) {
   let clip;
   const click = reporting(status, async () => {
     if (!clip) {
@@ -141,7 +141,7 @@ export function fetchingPlayButton(fetchClip, status) {
     }
     await play(clip, button);
   });
-  const button = h("button", { type: "button", class: "secondary play", click }, t("Play"));
+  const button = h("button", { type: "button", class: "secondary play", click }, title);
   return button;
 }
 

@@ -4,6 +4,7 @@ import { at, field, h, showFacts, showProgress, showText } from "../dom.js";
 import { formatTokens, formatWait } from "../format.js";
 import { getJson } from "../request.js";
 import { language, t, translateDefault } from "../words.js";
+import { consentButton } from "./consent.js";
 import { canCollect } from "./fields.js";
 import { columnsAsked, listEntry, parsePreviews } from "./items.js";
 
@@ -35,6 +36,7 @@ export function showBrief(campaign) {
       : t("You give it under the license {license}.", { license });
   at("consent-text").textContent = translateDefault(campaign.consent);
   field("consent").checked = false;
+  at("spoken-consent").replaceChildren();
 }
 
 function asksFor(campaign, kind) {
@@ -57,6 +59,10 @@ export function showNews(campaign, currency) {
   const schedule = t("Closes in {closing}, pays in about {paying}.", times);
   const caveat = t("Rejected ones lower it.");
   at("offer").replaceChildren(h("strong", { class: "good" }, pay), " ", caveat, " ", schedule);
+  const spoken = at("spoken-consent");
+  if (campaign.has_spoken_consent && !spoken.hasChildNodes()) {
+    spoken.append(consentButton({ collection: campaign.number }, "data-status"));
+  }
   showText("closing", t("Closes in {closing}.", times));
   showProgress("campaign-progress", count, total);
   showText("campaign-count", t("The campaign has {count} of {total} items.", { count, total }));

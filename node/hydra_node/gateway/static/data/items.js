@@ -32,6 +32,7 @@ const TEXTUAL = ["text", "category", "messages"];
 const TITLES = new Map(
   Object.entries({
     prompt: t("Question"),
+    question: t("Question"),
     completion: t("Answer"),
     label: t("Label"),
     text: t("Text"),

@@ -6,6 +6,7 @@ import { t } from "../words.js";
 import { stopPlaying } from "./audio.js";
 import { parsePreviews, showCells } from "./items.js";
 import { FAULTS } from "./reasons.js";
+import { transcriptField } from "./transcript.js";
 
 /** @import { Form } from "./form.js" */
 
@@ -42,23 +43,35 @@ export class Listening {
     at("listen").hidden = true;
     try {
       if (vote) await this._ask("vote", vote);
-      const { ticket, cells } = await this._ask("listen");
+      const { ticket, cells, text, letters } = await this._ask("listen");
       if (!ticket) return t("No recording needs your ear right now. Try again later.");
-      at("clip").replaceChildren(...showCells(parsePreviews(cells)), this._choices(ticket));
+      at("clip").replaceChildren(...showCells(parsePreviews(cells)), this._choices(ticket, text, letters));
       return "";
     } finally {
       at("listen").hidden = at("clip").hasChildNodes();
     }
   }
 
-  _choices(ticket) {
+  /** Return the buttons for a vote. With the clip's `text`, the listener can also correct that. */
+  _choices(ticket, text, letters) {
     const verdicts = { keep: t("It is right"), ...FAULTS, skip: t("I cannot tell") };
-    const buttons = Object.entries(verdicts).map(([verdict, text]) => {
-      const click = reporting("listen-status", () => this._next({ ticket, verdict }));
-      return h("button", { type: "button", class: "secondary", disabled: verdict !== "skip", click }, text);
+    const buttons = Object.entries(verdicts).map(([verdict, title]) => {
+      const click = reporting("listen-status", () => this._next({ ticket, verdict, text }));
+      return h("button", { type: "button", class: "secondary", disabled: verdict !== "skip", click }, title);
     });
     const hint = h("p", { id: "play-first", class: "quiet" }, t("First play the recording to its end."));
-    return h("div", {}, hint, h("div", { class: "row" }, buttons));
+    const click = () => correct.replaceWith(this._correction(ticket, text, letters));
+    const correct = h("button", { type: "button", class: "secondary", disabled: true, click }, t("Correct the text"));
+    return h("div", {}, hint, h("div", { class: "row" }, buttons), text && correct);
+  }
+
+  _correction(ticket, text, letters) {
+    const { area, element } = transcriptField(text, letters);
+    const click = reporting("listen-status", async () => {
+      await this._ask("vote", { ticket, verdict: "keep", text: area.value }); // if this fails, the text stays
+      return this._next();
+    });
+    return h("div", {}, element, h("button", { type: "button", click }, t("Save my text")));
   }
 
   /** Let the listener vote, once they have heard all recordings of the clip. */

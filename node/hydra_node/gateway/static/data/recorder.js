@@ -25,22 +25,24 @@ const LEAVE_THE_MESSENGER = isHosted
  * @param {any} column
  * @param {any} _saved
  * @param {() => Promise<void>} onTaken Called after each new clip.
+ * @param {string} status The ID of the element that shows a failure.
  * @returns {import("./fields.js").Field}
  */
-export function audioField({ shape: [maxSamples] }, _saved, onTaken) {
+export function audioField({ shape: [maxSamples] }, _saved, onTaken, status = "add-status") {
   let clip = null;
   /** @type {{stop: AbortController, isDiscarded: boolean} | null} The recording in progress. */
   let take = null;
 
   const toggle = () => (take ? take.stop.abort() : recordClip());
-  const button = h("button", { type: "button", click: reporting("add-status", toggle) });
+  const button = h("button", { type: "button", click: reporting(status, toggle) });
   const playback = h("div", { class: "row" });
   const warning = h("p", { class: "bad", role: "status" });
-  const picker = filePicker(t("Pick a recording"), { accept: "audio/*,.m4a,.mp3,.wav" }, async ([file]) => {
+  const pick = async ([file]) => {
     clip = await decodeClip(file, maxSamples);
     showClip();
     await onTaken();
-  });
+  };
+  const picker = filePicker(t("Pick a recording"), { accept: "audio/*,.m4a,.mp3,.wav" }, pick, status);
 
   const advice = h("p", { class: "quiet", role: "status" });
 
@@ -53,7 +55,8 @@ export function audioField({ shape: [maxSamples] }, _saved, onTaken) {
 
   function showClip() {
     button.textContent = clip ? t("Record again") : t("Record");
-    button.className = clip ? "secondary" : "";
+    button.className = "record";
+    button.classList.toggle("secondary", Boolean(clip));
     playback.replaceChildren(...(clip ? [playButton(clip)] : []));
     warning.textContent = clip ? warningAbout(clip) : "";
   }
@@ -66,7 +69,7 @@ export function audioField({ shape: [maxSamples] }, _saved, onTaken) {
   async function recordClip() {
     take = { stop: new AbortController(), isDiscarded: false };
     stopPlaying();
-    showText("add-status", "");
+    showText(status, "");
     playback.replaceChildren();
     warning.textContent = "";
     button.textContent = t("Preparing …");

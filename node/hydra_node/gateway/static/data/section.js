@@ -1,5 +1,6 @@
 // The data section: it connects the form and the list of submissions to the page's controls and to the gateway.
 
+import { refreshDictation } from "../dictation.js";
 import { at, reporting } from "../dom.js";
 import { refreshBalances } from "../pay.js";
 import { refreshProfile } from "../profile.js";
@@ -16,6 +17,7 @@ import { sendQueued, waitingDrafts } from "./outbox.js";
 import { showSubmissions } from "./submissions.js";
 import { enqueue, submit } from "./submit.js";
 import * as unsent from "./unsent.js";
+import { mountWriting, refreshWriting } from "./writing.js";
 
 const LAST_OFFER = "campaigns";
 const POLLS_PER_REVIEW = 6;
@@ -62,6 +64,7 @@ export async function mount() {
   await restore(form).catch(showFailure);
   const listening = new Listening(form);
   listening.mount();
+  mountWriting();
   while (true) {
     const woken = new Promise((resolve) => {
       wake = () => resolve(undefined);
@@ -102,7 +105,7 @@ async function poll(form, listening) {
     await sendQueued(form, isReview);
     if (isHosted) await set(LAST_OFFER, offer);
     await form.refresh(isReview || hasWork);
-    if (isHosted && isReview) await refreshProfile().then(() => listening.refresh());
+    if (isHosted && isReview) await refreshProfile().then(() => refreshPrivileges(listening));
     if (isReview) [reviewedAt, reviewed] = [Date.now(), open];
     isAnswered = true;
   } catch (error) {
@@ -112,6 +115,14 @@ async function poll(form, listening) {
   if (!isHosted) await showSubmissions(form).then(refreshBalances).catch(showFailure);
   else if (isReview || hasWork || holdings.isBehind()) await refreshGiven().catch(showFailure);
   return isAnswered;
+}
+
+/** Show what only a confirmed person may do. */
+async function refreshPrivileges(listening) {
+  await listening.refresh();
+  if (document.body.dataset.state === "unconfirmed") return;
+  await refreshWriting();
+  await refreshDictation();
 }
 
 function showFailure(error) {

@@ -52,6 +52,9 @@ def reopen(session: Session, collection: Collection, items: int | None, hours: f
         raise InvalidOptionError("--items and --hours both set the target", remedy="remove one of them")
     if days < 1 or not 0 < (1 if hours is None else hours) < math.inf:
         raise InvalidOptionError("days and hours must be above 0")
+    if not takes_uploads(collection):
+        what = f"collection {collection.number} is only for an archive, so nobody records for it"
+        raise InvalidOptionError(what, remedy="start another collection")
     with FileLock(collection.path / _LOCK_FILE):
         state, kept = collection.state, count_kept(collection)
         if hours is not None:
@@ -65,6 +68,13 @@ def reopen(session: Session, collection: Collection, items: int | None, hours: f
             what = f"collection {collection.number} already keeps {kept:,} items, and a target of {items:,} is reached"
             raise InvalidOptionError(what, remedy="give the total that you want, and not how many more")
         return _open_next(session, collection, items, kept, days * 86_400, reopens=True)
+
+
+def takes_uploads(collection: Collection) -> bool:
+    """Return whether a collection says what people are to give, which one that was opened for an archive does not."""
+    state = collection.state
+    is_unspecified = bool(state.rounds) and not (state.prompts or state.examples or state.uploads)
+    return not (is_unspecified and state.is_closed and collection.terms.recording_column)
 
 
 def continue_if_needed(session: Session, collection: Collection) -> None:

@@ -17,6 +17,7 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.ceilings import Ceilings, JobTooLargeError
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.greeting import HostResources
+from hydra_node.collection.folder import Collection, Collections
 from hydra_node.datasets import items
 from hydra_node.datasets.audio import SAMPLE_RATE
 from hydra_node.datasets.items import Item
@@ -55,8 +56,10 @@ from hydra_node.protocol.terms import (
 from hydra_node.roles.participant import datasets
 from hydra_node.roles.participant.account import positive_amount, require_tokens
 from hydra_node.roles.participant.membership import fetch_host_resources
+from hydra_node.roles.participant.own_host import own_collections
+from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.availability import NO_TRAINERS, warn_if_unserved
-from hydra_node.roles.sponsor.campaigns import data_sources, reference
+from hydra_node.roles.sponsor.campaigns import data_sources, free_speech, reference
 from hydra_node.roles.sponsor.campaigns.follow import follow, resume
 from hydra_node.roles.sponsor.campaigns.prompts import SPEECH_VIEW, count_recordings, open_prompts
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
@@ -136,17 +139,12 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         prompts = open_prompts(session, prompt_source, request.columns, view, examples, details=request.details)
         view = prompts.view
     default_title = wording.READING_TITLE if request.hours else wording.OTHER_TITLE
+    if view.has_free_speech:
+        _require_own_host(session, "answers that are spoken freely")
+        default_title = wording.FREE_SPEECH_TITLES[view.columns[0].kind]
+        session.note("the answers are trained on once confirmed people have written them down on their phones")
     default_license = GROUP_ONLY if session.host_key else PUBLIC_LICENSE
-    policy = CampaignPolicy.from_fields(
-        title=request.title or default_title,
-        instructions=request.instructions,
-        columns=view.columns,
-        reference_lineage=lineage,
-        price_wei=1,  # decided below, with the other terms that need the chain
-        license=request.license_name or default_license,
-        consent=request.consent,
-        max_items=request.max_items or items.MAX_ITEMS,
-    )
+    policy = _first_policy(request, view, lineage, default_title, default_license)
     wanted, item_bytes = _estimate_items(session, request, prompts, examples)
     wants = parse_wants(request.wants, view)
 
@@ -174,6 +172,69 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         return number
 
     return open_and_follow(session, publish, wait=wait)
+
+
+def open_for_archive(session: Session, request: CampaignRequest) -> Collection:
+    """Return a new collection for a request's `archive`, still without it, or the one that an equal request has made.
+
+    Nobody uploads to it, and the host credits its texts. So its campaign only gives it a number, and is closed at once.
+    """
+    collections = _require_own_host(session, "an archive")
+    source, identity = data_sources.resolve_with_identity(session, request.reference)
+    view, examples, lineage = _read_reference(session, request, source)
+    if view.modality != "audio":
+        raise InvalidOptionError("--reference has no recordings, so it does not go with --archive", remedy="remove it")
+    client = session.signer
+    key = request_key(request, client.currency, "reference", "archive", reference=identity)
+    resumed = resume_opening(session, key)
+    policy = _first_policy(request, view, lineage, wording.ARCHIVE_TITLE, GROUP_ONLY)
+    inputs = CampaignInputs(policy, examples, None, MIN_DEFAULT_ITEMS, _AUDIO_BYTES_PER_SECOND)
+    planned = plan_campaign(session, replace(request, encoder="none"), inputs, note=lambda _about_uploads: None)
+    if not resumed:
+        session.confirm(f"Let every confirmed person on your page hear the recordings of '{policy.title}'?")
+
+    def open_and_close(ipfs: IpfsClient) -> Collection:
+        published = planned.publish(ipfs)
+        number = resumed or escrow_reward(client, ipfs, published, planned.offer, planned.terms, key=key)
+        client.history.refresh()
+        collection = rounds.open_collection(collections, client, ipfs, number, published)
+        collection.close()
+        if not rounds.has_closed(client.history, number):
+            client.settlements.cancel(number)
+        return collection
+
+    session.report(Busy("opening the collection"))
+    collection = datasets.run_with_peers(session, open_and_close, client)
+    if not resumed:
+        number, details = collection.number, {"campaign": collection.number, "reward_wei": 0, "resumed": False}
+        session.report(
+            Notice(f"the archive is collection {number}", Topic.CAMPAIGN_CREATED, job=number, details=details)
+        )
+    return collection
+
+
+def _require_own_host(session: Session, subject: str) -> Collections:
+    collections = own_collections(session.config.home, session.host_key)
+    if collections is None:
+        what = f"only the people on your own host's page can write down {subject}"
+        raise InvalidOptionError(what, remedy="run this on the network's host, or start one: hydra-node host start")
+    return collections
+
+
+def _first_policy(
+    request: CampaignRequest, view: RowView, lineage: Lineage, default_title: str, default_license: str
+) -> CampaignPolicy:
+    """Return a campaign's policy as far as its request decides it."""
+    return CampaignPolicy.from_fields(
+        title=request.title or default_title,
+        instructions=request.instructions,
+        columns=view.columns,
+        reference_lineage=lineage,
+        price_wei=1,  # decided by `plan_campaign`, with the other terms that need the chain
+        license=request.license_name or default_license,
+        consent=request.consent,
+        max_items=request.max_items or items.MAX_ITEMS,
+    )
 
 
 def plan_campaign(
@@ -225,6 +286,7 @@ def _estimate_items(
     if prompts and request.hours:
         wanted = count_recordings(prompts, request.hours, session.note)
         item_bytes = 3600 * request.hours * _AUDIO_BYTES_PER_SECOND / wanted
+        item_bytes += sum(map(len, prompts.posted)) / len(prompts) * prompts.view.has_free_speech
     else:
         item_bytes = sum(map(len, examples)) / len(examples)
     return request.items or wanted, item_bytes
@@ -276,13 +338,20 @@ def plan_for_host(
 def _read_reference(session: Session, request: CampaignRequest, source: str) -> tuple[RowView, Sequence[Item], Lineage]:
     """Return the columns, the items and the lineage of the sponsor's examples. Without any, assume speech."""
     if not request.reference:
-        return SPEECH_VIEW, (), Lineage()
+        return free_speech.QUESTIONS if request.questions else SPEECH_VIEW, (), Lineage()
     with datasets.open_source(session, source, request.columns) as table:
-        columns = infer_columns(
-            table, text_bytes=request.text_bytes, image_size=request.image_size, wants=request.wants
-        )
-        view = RowView(columns)
-        places, examples = zip(*nonblank_items(table, view), strict=True)
+        answered = free_speech.read_examples(table, has_questions=request.questions) if request.prompts else None
+        if request.questions and not (answered and answered[0] == free_speech.QUESTIONS):
+            remedy = "call that column question, or pass --hours instead of --reference"
+            raise InvalidOptionError(
+                f"{table.name} has no recordings with the questions that they answer", remedy=remedy
+            )
+        if answered is None:
+            sizes = {"text_bytes": request.text_bytes, "image_size": request.image_size}
+            inferred = RowView(infer_columns(table, wants=request.wants, **sizes))
+            answered = inferred, nonblank_items(table, inferred)
+        view, located = answered
+        places, examples = zip(*located, strict=True)
         return view, examples, table.lineage_of(places)
 
 

@@ -23,7 +23,7 @@ from hydra_node.roles.participant.own_host import readable_collections, require_
 from hydra_node.roles.sponsor.campaigns.archive import find_archived
 from hydra_node.roles.sponsor.campaigns.follow import resume, snapshot
 from hydra_node.roles.sponsor.campaigns.snapshots import CampaignFailedError, read_collection
-from hydra_node.roles.sponsor.rounds import current_campaign
+from hydra_node.roles.sponsor.rounds import current_campaign, has_nothing_to_score
 from hydra_node.session.session import NoNetworkError, Session
 
 
@@ -115,7 +115,7 @@ def look_up(session: Session, source: Source) -> str:
     collection = collections and collections.get(number)
     if not collection:
         return _ask_network_or_archive(session, number)
-    if session.has_network and not session.is_own_host_down:
+    if session.has_network and not (session.is_own_host_down or has_nothing_to_score(collection)):
         try:
             session.signer.history.refresh()
             if campaign := current_campaign(session.signer.history, collection):

@@ -29,6 +29,7 @@ from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.participant.own_host import own_collections
 from hydra_node.roles.participant.withdrawals import find_withdrawn, manifest_without, network_name
 from hydra_node.roles.sponsor import rounds
+from hydra_node.roles.sponsor.campaigns import transcribed
 from hydra_node.roles.sponsor.campaigns.archive import archive
 from hydra_node.roles.sponsor.campaigns.review import indexing, intake, marking, recording
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
@@ -41,6 +42,7 @@ from hydra_node.roles.sponsor.campaigns.snapshots import (
     add_payloads,
     describe_left_out,
     read_collection,
+    store_transcribed,
 )
 from hydra_node.roles.sponsor.escrow import collect_refund, hint_at_resuming, serve_inputs
 from hydra_node.session.config import Config
@@ -77,7 +79,7 @@ async def follow_collection(session: Session, report: Listener, number: int) -> 
     if not collection:
         return await resume(session, report, number)
     await asyncio.to_thread(history.refresh)
-    while campaign := rounds.current_campaign(history, collection):
+    while not rounds.has_nothing_to_score(collection) and (campaign := rounds.current_campaign(history, collection)):
         dataset = await resume(session, report, campaign)
         if campaign == collection.state.campaigns[-1]:
             return dataset
@@ -187,6 +189,11 @@ async def _build(client: ChainClient, host: Host, campaign: int, config: Config,
     }
     empty = await asyncio.to_thread(_empty_manifest, client, host, policy, scores, delivery.collection)
     manifest, left_out = await asyncio.to_thread(apply_review, ledger, delivery.campaign, submissions, empty)
+    if collection := delivery.collection:
+        manifest, disputed = transcribed.with_corrections(collection, manifest)
+        left_out += disputed
+        if transcribed.needs_own_dataset(collection):
+            return await store_transcribed(host, collection, manifest, left_out, home=config.home, report=report)
     if not manifest.entries and not left_out:
         raise _failure(client, campaign, "nothing was accepted")
     reasons = describe_left_out(left_out)
@@ -196,18 +203,13 @@ async def _build(client: ChainClient, host: Host, campaign: int, config: Config,
     if not manifest.entries:
         raise CampaignFailedError(f"all items of campaign {campaign} are left out ({reasons})", remedy=remedy)
     manifest = await asyncio.to_thread(_without_withdrawn, client, host, campaign, manifest, report, ledger=ledger)
-    if collection := delivery.collection:
+    if collection:
         manifest = await asyncio.to_thread(add_payloads, host, collection, manifest, report)
     if left_out:
         text = f"left out {pluralize(left_out.total(), 'item')} ({reasons}); {remedy}"
         report(Notice(text, job=campaign))
-    if flagged := sum(entry.flagged for entry in manifest.entries):
-        command = client.command(f"campaign review {campaign}")
-        text = f"kept {pluralize(flagged, 'item')} flagged as hate speech or a threat; to decide, run: {command}"
-        report(Notice(text, job=campaign))
-    if marked := await asyncio.to_thread(marking.count_undecided, ledger, delivery.campaign):
-        text = f"kept {pluralize(marked, 'submission')} that the review marks as contradicting; to decide, run: "
-        report(Notice(text + client.command(f"campaign review {campaign}"), job=campaign))
+    marked = await asyncio.to_thread(marking.count_undecided, ledger, delivery.campaign)
+    _report_undecided(client, campaign, manifest, marked, report)
 
     cid = await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
     text = f"dataset {cid}: {pluralize(len(manifest), 'item')}" + (" and the reference" if manifest.reference else "")
@@ -218,6 +220,16 @@ async def _build(client: ChainClient, host: Host, campaign: int, config: Config,
         )
     report(Notice(text, Topic.DATASET_BUILT, job=campaign, details={"cid": str(cid), "items": len(manifest)}))
     return cid
+
+
+def _report_undecided(client: ChainClient, campaign: int, manifest: Manifest, marked: int, report: Listener) -> None:
+    """Say what a dataset has that awaits the sponsor's decision: flagged items, and so many `marked` submissions."""
+    advice = f"to decide, run: {client.command(f'campaign review {campaign}')}"
+    if flagged := sum(entry.flagged for entry in manifest.entries):
+        report(Notice(f"kept {pluralize(flagged, 'item')} flagged as hate speech or a threat; {advice}", job=campaign))
+    if marked:
+        text = f"kept {pluralize(marked, 'submission')} that the review marks as contradicting; {advice}"
+        report(Notice(text, job=campaign))
 
 
 async def _receive(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> _Received:

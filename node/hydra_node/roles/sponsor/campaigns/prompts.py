@@ -25,6 +25,7 @@ from hydra_node.protocol.campaigns.prompts import MAX_PROMPTS_BYTES, Prompts
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.table_conversion import MIN_RECORDING_SECONDS, table_to_items
 from hydra_node.roles.participant import datasets
+from hydra_node.roles.sponsor.campaigns import free_speech
 from hydra_node.roles.sponsor.campaigns.invitations import USUAL_GROUP
 from hydra_node.roles.sponsor.campaigns.sentences import clip_seconds, reading_seconds, screen_sentences
 from hydra_node.session.session import Session
@@ -36,6 +37,10 @@ _SHOWN_SENTENCES = 3  # of each finding
 _RECORDING = Column("audio", "audio", shape=(MIN_RECORDING_SECONDS * audio.SAMPLE_RATE,))
 SPEECH_VIEW = RowView((_RECORDING, Column("text", "text", "completion", shape=(_LEAST_ANSWER_BYTES,))))
 """The columns of a speech campaign whose sponsor gives no examples: a recording and its transcript."""
+
+
+class ArchiveAsPromptsError(InvalidDataError):
+    """A sponsor's prompts are recordings that have drafts, or are too long, and so can only be an archive."""
 
 
 def open_prompts(
@@ -57,6 +62,10 @@ def open_prompts(
         reference: The sponsor's answered examples.
         details: Whether to report every sentence that is left out or doubted.
     """
+    if (view == free_speech.SPOKEN_PROMPTS or (view == SPEECH_VIEW and not reference)) and (
+        spoken := free_speech.read_bare_recordings(source)
+    ):
+        return _post(source, session.note, Prompts(free_speech.SPOKEN_PROMPTS, ("spoken_prompt",), (*spoken,)), ())
     own = ReadOptions(image=options.image, personal_data=options.personal_data) if reference else options
     if source.lower().endswith(".txt"):
         with explain_read_errors(source):
@@ -80,14 +89,22 @@ def read_prompts(table: Table, view: RowView, reference: Sequence[Item], *, deta
 
     Args:
         table: The prompts, with some but not all of the campaign's columns.
-        view: The campaign's columns. The result's `view` replaces it, and has room for the longest prompt.
+        view: The campaign's columns. The result's `view` replaces it, and has room for the longest prompt. Without a
+            reference, it is that of free speech if the table has recordings or pictures instead of sentences.
         reference: The answered examples. Sentences to read aloud need none.
         details: Whether to report every sentence that is left out or doubted.
 
     Raises:
+        ArchiveAsPromptsError: People are to transcribe recordings that already have texts, or are too long.
         HydraError: The table has none or all of the campaign's columns, or is too large.
     """
     sources = _find_supplied(table, view.columns)
+    if view == SPEECH_VIEW and not reference and sources.keys() != {"text"}:
+        view = free_speech.view_of_prompts(table) or view
+    if view.has_free_speech:
+        sources = _find_asked(table, view.columns[0], sources)
+    elif view.modality == "audio":
+        _refuse_archive(table, view, sources)
     if not (sources or reference):
         remedy = "give it the heading 'sentence', name it with --text, or save a .txt file with one on each line"
         raise InvalidDataError(f"{table.name} has no column of sentences", remedy=remedy)
@@ -98,32 +115,47 @@ def read_prompts(table: Table, view: RowView, reference: Sequence[Item], *, deta
     if sentences := Prompts(view, tuple(sources), tuple(found)).sentences:
         kept = _screen(table, [place for place, _ in located], sentences, details=details)
         found = [found[index] for index in kept]
+        if free_speech.are_questions(sentences):
+            table.report("people read these questions aloud; to have them answered instead, pass --questions")
+    return _post(table.name, table.report, Prompts(view, tuple(sources), tuple(found)), reference)
+
+
+def _post(name: str, report: Report, read: Prompts, reference: Sequence[Item]) -> Prompts:
+    """Return the distinct prompts among those that were `read` from the file `name`, with columns that fit them."""
+    view, found = read.view, read.posted
     # A file may be sorted by topic or class. In this order, everybody gets a fair sample and no hint.
     posted = tuple(sorted(set(found), key=items.item_hash))
     if len(posted) < len(found):
-        table.report(f"left out {pluralize(len(found) - len(posted), 'repeated prompt')}")
+        report(f"left out {pluralize(len(found) - len(posted), 'repeated prompt')}")
     size = sum(len(prompt) + items.OVERHEAD_BYTES for prompt in posted)
     if size > MAX_PROMPTS_BYTES:
         raise InvalidDataError(
-            f"{table.name} has {len(posted):,} prompts",
+            f"{name} has {len(posted):,} prompts",
             expected=f"at most about {len(posted) * MAX_PROMPTS_BYTES // size:,} of this size",
             remedy="divide them among several campaigns",
         )
-    prompts = Prompts(view, tuple(sources), posted)
-    _refuse_blank(table.name, prompts)
+    prompts = Prompts(view, read.names, posted)
+    _refuse_blank(name, prompts)
     fitted = RowView(tuple(_with_room(column, prompts, reference) for column in view.columns))
     fitted.check()
     asked = abbreviate([column.name for column in prompts.answer_columns])
-    table.report(f"{pluralize(len(posted), 'prompt')} with {abbreviate(prompts.names)}; contributors add {asked}")
+    report(f"{pluralize(len(posted), 'prompt')} with {abbreviate(prompts.names)}; contributors add {asked}")
     return Prompts(fitted, prompts.names, posted)
 
 
 def count_recordings(prompts: Prompts, hours: float, report: Report) -> int:
-    """Estimate how many recordings of the sentences fill `hours`, and warn if the sentences are too few.
+    """Estimate how many recordings of sentences or of free answers fill `hours`, and warn if the prompts are too few.
 
     Raises:
-        InvalidDataError: The prompts are not sentences to read aloud.
+        InvalidDataError: The prompts are neither read nor answered aloud.
     """
+    if prompts.view.has_free_speech:
+        seconds = free_speech.answer_seconds(prompts.view, prompts.posted)
+        wanted = max(math.ceil(3600 * hours / seconds), MIN_ITEMS)
+        report(f"{hours:g} h take {wanted:,} answers of about {seconds:.0f} s")
+        if (people := math.ceil(wanted / len(prompts))) > USUAL_GROUP:
+            report(f"WARNING: nobody answers a prompt twice, so with these you need at least {people:,} people")
+        return wanted
     if not prompts.sentences:
         raise no_effect_error("--hours", "sentences to read aloud")
     mean_seconds = sum(map(reading_seconds, prompts.sentences)) / len(prompts)
@@ -195,6 +227,34 @@ def _find_supplied(table: Table, columns: Sequence[Column]) -> dict[str, str]:
     return {}
 
 
+def _find_asked(table: Table, prompt: Column, found: dict[str, str]) -> dict[str, str]:
+    """Map the `prompt` column of free speech to the table's name for it, given what `_find_supplied` has `found`."""
+    if prompt.kind == "text":
+        usual = (name for name in table.profiles if name.casefold() in ("prompt", "sentence", "text"))
+        names = [table.options.text or found.get(prompt.name) or next(usual, "")]
+    else:
+        names = free_speech.columns_of_kind(table, prompt.kind)
+    if len(names) != 1 or not names[0]:
+        kinds = {"text": "questions", "image": "pictures", "audio": "recordings"}
+        remedy = "save a .txt file with one on each line" if prompt.kind == "text" else "choose a folder of them"
+        raise InvalidDataError(f"{table.name} has no single column of {kinds[prompt.kind]}", remedy=remedy)
+    return {prompt.name: names[0]}
+
+
+def _refuse_archive(table: Table, view: RowView, sources: dict[str, str]) -> None:
+    """Raise ArchiveAsPromptsError if the recordings to transcribe all have a text, or most of them are too long."""
+    name = sources.get(view.content_columns[0].name)
+    if name is None:
+        return
+    remedy = "on your own host, pass it as --archive"
+    if any(column.name in sources for column in with_role(view.columns, "completion")):
+        what = f"{table.name} has a text for its recordings, so nothing is left to answer"
+        raise ArchiveAsPromptsError(what, remedy=f"to have people correct the texts {remedy}")
+    if 2 * sum("longer than" in each.reason for each in table.profiles[name].faults.values()) >= table.count:
+        what = f"{table.name} has recordings that are longer than {audio.MAX_SECONDS} seconds"
+        raise ArchiveAsPromptsError(what, remedy=f"cut them into shorter clips or, {remedy}")
+
+
 def _refuse_blank(name: str, prompts: Prompts) -> None:
     if any(not b"".join(filter(None, items.split(prompts.columns, each).values())).strip() for each in prompts.posted):
         raise InvalidDataError(
@@ -217,6 +277,8 @@ def _with_room(column: Column, prompts: Prompts, reference: Sequence[Item]) -> C
         needed = max(len(items.parse(prompts.columns, each)[column.name]) for each in prompts.posted)
     elif column in prompts.columns:
         needed = max(len(items.split(prompts.columns, each)[column.name] or b"") for each in prompts.posted)
+    elif prompts.view.has_free_speech:
+        needed = limit
     elif column.kind == "audio" and prompts.sentences:
         needed = clip_seconds(prompts.sentences) * audio.SAMPLE_RATE
     else:

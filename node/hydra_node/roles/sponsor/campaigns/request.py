@@ -3,6 +3,7 @@
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 from msgspec import Meta
@@ -25,7 +26,17 @@ class CampaignRequest(Options):
 
     prompts: Annotated["Source", COMMON] = ""
     """Sentences to read, questions to answer or items to label: a table with those columns of the reference that you
-    supply, a folder of photos, or a .txt file with one on each line. They become public."""
+    supply, a folder of photos, or a .txt file with one on each line. They become public.
+
+    On your own host, `hours` also goes with pictures that people describe aloud, or recordings that they repeat.
+    """
+    questions: Annotated[bool, COMMON] = False
+    """Have people answer the prompts aloud, instead of reading them. Others then write the answers down."""
+    archive: Annotated[str | Path, COMMON] = ""
+    """Recordings of any length that the confirmed people on your own host write down, instead of recording any.
+
+    It is a file or folder as for `HostedCollection.add_recordings`.
+    """
     wants: Annotated[Sequence[str], Flag("--want", common=True)] = ()
     """Groups to ask for, such as "Older women: sex=Female,age>65 +50%". Conditions name a column or the class.
     The title is optional, as is the bonus, which invited contributors earn within
@@ -46,7 +57,7 @@ class CampaignRequest(Options):
     It may also be a DataFrame, a `datasets.Dataset`, a `Campaign` or a `Dataset`.
     """
     hours: Annotated[float | None, Meta(gt=0, le=1000), COMMON] = None
-    """Hours of speech to collect, from people who read the `prompts` aloud."""
+    """Hours of speech to collect, from people who read or answer the `prompts` aloud."""
     reward: Annotated[Amount, COMMON] = ""
     """Tokens to escrow, such as 1000. What is not spent is refunded. Required on a public chain. Default on a hosted
     network: a quarter of a credit for each item."""
@@ -102,9 +113,18 @@ class CampaignRequest(Options):
             check_source(name, source)
             if frames.is_in_memory(source):  # a DataFrame has no truth value
                 object.__setattr__(self, name, frames.to_frame(source))
+        self._require_subject()
+
+    def _require_subject(self) -> None:
+        if self.archive:
+            for flag in self.changed_flags("prompts", "hours", "questions", "items"):
+                remedy = "remove it; `hydra-node collection add-recordings` adds an archive to another collection"
+                raise InvalidOptionError(f"{flag} has no effect with --archive", remedy=remedy)
+        if self.questions and not self.prompts:
+            raise InvalidOptionError("--questions needs questions to answer", remedy="pass a file of them as --prompts")
         if self.hours and not self.prompts:
             raise InvalidOptionError("--hours needs sentences to read", remedy="pass a file of them as --prompts")
-        if not (self.reference or self.hours):
+        if not (self.reference or self.hours or self.archive):
             remedy = "to have sentences read aloud, pass --prompts and --hours; or pass clean examples as --reference"
             if self.prompts:
                 remedy = "to have them read aloud, pass --hours; or answer one yourself, and pass that as --reference"

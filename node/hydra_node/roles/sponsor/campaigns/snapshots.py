@@ -2,18 +2,21 @@
 
 import asyncio
 from collections import Counter
+from pathlib import Path
 
 from msgspec.structs import replace
 
 from hydra_node.collection.files import DamagedFileError
 from hydra_node.collection.folder import Collection
 from hydra_node.datasets import campaign_manifest, items
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.campaign_manifest import CheckResult, Manifest, ManifestEntry, Reference
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Topic, with_progress
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
+from hydra_node.roles.sponsor.campaigns import transcribed
 from hydra_node.roles.sponsor.campaigns.review import indexing, intake
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
@@ -46,7 +49,13 @@ async def read_collection(session: Session, report: Listener, collection: Collec
         empty = Manifest(**{name: getattr(terms, name) for name in names}, rule="", entries=())
         kept = {row[0] for row in ledger.read("SELECT submission FROM submissions")}
         manifest, left_out = await asyncio.to_thread(apply_review, ledger, terms.campaign, kept, empty)
+    manifest, disputed = transcribed.with_corrections(collection, manifest)
+    left_out += disputed
     async with WalletNode(session).unconnected() as host:
+        if transcribed.needs_own_dataset(collection):
+            return await store_transcribed(
+                host, collection, manifest, left_out, home=session.config.home, report=report
+            )
         manifest = await asyncio.to_thread(add_payloads, host, collection, manifest, report)
         if not manifest.entries:
             reasons = describe_left_out(left_out) or "nothing was given, or all was withdrawn or rejected"
@@ -58,6 +67,33 @@ async def read_collection(session: Session, report: Listener, collection: Collec
         report(Notice(text, job=terms.campaign))
     text = f"dataset {cid}: {pluralize(len(manifest), 'item')}, from {collection.path}"
     report(Notice(text, Topic.DATASET_BUILT, job=terms.campaign, details={"cid": str(cid), "items": len(manifest)}))
+    return cid
+
+
+async def store_transcribed(
+    host: Host, collection: Collection, manifest: Manifest, left_out: Counter[str], *, home: Path, report: Listener
+) -> Cid:
+    """Store the dataset of a collection with an archive or free speech, report what it lacks, and return its CID.
+
+    `manifest` has the items that the review keeps, and `left_out` counts the others by the reason.
+
+    Raises:
+        CampaignFailedError: No recording has a checked text.
+    """
+    number, left_out = collection.number, left_out + transcribed.count_left_out(collection)
+    stored = await asyncio.to_thread(
+        transcribed.write_dataset, host.ipfs, collection, manifest, Pseudonyms(home), report
+    )
+    if stored is None:
+        reasons = describe_left_out(left_out) or "nothing was given"
+        remedy = "let confirmed people write them down on their phones"
+        raise CampaignFailedError(f"no recording of collection {number} has a checked text ({reasons})", remedy=remedy)
+    if left_out:
+        text = f"left out {pluralize(left_out.total(), 'recording')} ({describe_left_out(left_out)})"
+        report(Notice(text, job=number))
+    cid, count = stored
+    text = f"dataset {cid}: {pluralize(count, 'recording')} with a checked text"
+    report(Notice(text, Topic.DATASET_BUILT, job=number, details={"cid": str(cid), "items": count}))
     return cid
 
 

@@ -111,6 +111,11 @@ def assign_clip(ledger: ReviewLedger, listener: ClipListener) -> AssignedClip | 
     return None
 
 
+def held_clip(ledger: ReviewLedger, listener: ClipListener) -> AssignedClip | None:
+    """Return the recording that `assign_clip` has given a listener, unless it has a vote since or is withdrawn."""
+    return next((AssignedClip(*row) for row in ledger.read(_HELD_CLIP, *listener)), None)
+
+
 def cast_vote(ledger: ReviewLedger, listener: ClipListener, ticket: str, verdict: ItemVerdict) -> None:
     """Record a person's `verdict` on the recording that `assign_clip` has given them with this `ticket`.
 

@@ -1,0 +1,167 @@
+"""What a collection's entries add up to for its *parts*: the recordings that came without a text that can be trusted.
+
+A part is a stretch of the organizer's archive, or somebody's answer to a picture or a question. A sentence that was
+read aloud becomes one when a listener corrects it. Drafts and texts name a part by its *clip*, the path of its file.
+That path follows from the sound, so it stays the same when a withdrawal or a restore moves the item to another upload.
+
+One person's text counts until another person writes a different one, and then none does until the organizer decides.
+This module reads and writes nothing.
+"""
+
+import re
+import unicodedata
+from collections.abc import Container
+from dataclasses import dataclass, field
+from enum import StrEnum, auto
+from typing import Self
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from hydra_node.collection.entries import Archived, ArchiveRemoved, AuthorsIgnored, Drafted, TextEntry, Written
+
+ORGANIZER = ""
+"""The author of the organizer's own texts."""
+AGREEING_AUTHORS = 2
+"""After so many people have given a part the same text, nobody else hears the part."""
+MAX_TEXT_BYTES = 2000
+_LETTER_LIKE = "'’-"  # such as the glottal stop of many languages
+# No XML file can hold the controls, and the others would reorder the page around the text.
+_UNSAFE = re.compile("[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff\ufeff\ufffe\uffff]")
+
+
+class TextState(StrEnum):
+    """How far the transcript of a recording is. Only `WRITTEN` and `ACCEPTED` ones are trained on."""
+
+    WAITING = auto()  # perhaps with a draft
+    WRITTEN = auto()
+    ACCEPTED = auto()  # a person has heard it, and left a draft's words as they were
+    DISPUTED = auto()
+    UNUSABLE = auto()  # it has no words that can be written down
+
+
+class Transcript(Struct, frozen=True):
+    """All that models and people have written about one clip, and what follows from it.
+
+    Attributes:
+        drafts: The models' drafts, oldest first.
+        writings: Each person's latest entry, without those of the people who are ignored.
+        text: The text that counts, or "" if there is none.
+        is_settled: Whether the organizer has decided.
+    """
+
+    drafts: tuple[Drafted, ...] = ()
+    writings: tuple[Written, ...] = ()
+    state: TextState = TextState.WAITING
+    text: str = ""
+    is_settled: bool = False
+
+    @classmethod
+    def of(cls, entries: tuple[Drafted | Written, ...], ignored: Container[str]) -> Self:
+        """Add up the `entries` about one clip, in their order, apart from those of the `ignored` accounts."""
+        drafts = tuple(each for each in entries if isinstance(each, Drafted))
+        latest = {each.author: each for each in entries if isinstance(each, Written) and each.author not in ignored}
+        given = {author: each.text for author, each in latest.items() if each.text is not None}
+        texts = {given[ORGANIZER]} if ORGANIZER in given else set(given.values())
+        text = next(iter(texts)) if len(texts) == 1 else ""
+        if len(texts) != 1:
+            state = TextState.DISPUTED if texts else TextState.WAITING
+        elif not text:
+            state = TextState.UNUSABLE
+        else:
+            state = (
+                TextState.ACCEPTED if any(_words(each.text) == _words(text) for each in drafts) else TextState.WRITTEN
+            )
+        return cls(drafts, tuple(latest.values()), state, text, ORGANIZER in given)
+
+    @property
+    def draft(self) -> str:
+        """The latest draft, or ""."""
+        return self.drafts[-1].text if self.drafts else ""
+
+    @property
+    def confidence(self) -> float | None:
+        """How sure the model was of the latest draft, from 0 to 1, or None if that is unknown."""
+        return self.drafts[-1].confidence if self.drafts else None
+
+    def needs(self, account: str) -> bool:
+        """Return whether it would be of use if the person with this account heard the clip."""
+        if not self.writings:
+            return True
+        is_open = sum(each.text is not None for each in self.writings) < AGREEING_AUTHORS and not self.is_settled
+        return is_open and all(each.author != account for each in self.writings)
+
+
+_UNTOUCHED = Transcript()
+
+
+@dataclass
+class TextBook:
+    """A collection's archive, drafts and texts, as of the entries that `apply` has been given.
+
+    Other threads add to the dictionaries, so iterate over copies of them.
+
+    Attributes:
+        recordings: The organizer's recordings by their key, each with all of its parts.
+        removed_at: The Unix time at which each other one was removed, by its key.
+        unerased: The entries of removed recordings that the record still has.
+        entries: The drafts and texts of each clip.
+        by_author: Each person's latest entry about each clip, by account and clip.
+        ignored: The accounts whose texts do not count.
+        changes: How many entries have been applied.
+    """
+
+    recordings: dict[int, Archived] = field(default_factory=dict)
+    removed_at: dict[int, int] = field(default_factory=dict)
+    unerased: list[Archived] = field(default_factory=list)
+    entries: dict[str, tuple[Drafted | Written, ...]] = field(default_factory=dict)
+    by_author: dict[str, dict[str, Written]] = field(default_factory=dict)
+    ignored: frozenset[str] = frozenset()
+    changes: int = 0
+    _transcripts: dict[str, Transcript] = field(default_factory=dict)
+
+    def apply(self, entry: TextEntry) -> None:
+        """Take the next entry of the record into account."""
+        match entry:
+            case Archived() if entry.key in self.removed_at:
+                self.unerased.append(entry)
+            case Archived():
+                if earlier := self.recordings.get(entry.key):
+                    entry = replace(entry, parts=earlier.parts + entry.parts, document=earlier.document)
+                self.recordings[entry.key] = entry
+            case ArchiveRemoved():
+                self.removed_at[entry.key] = entry.time
+                self.unerased += [self.recordings.pop(entry.key)] if entry.key in self.recordings else []
+            case AuthorsIgnored():
+                changed, self.ignored = self.ignored.symmetric_difference(entry.accounts), frozenset(entry.accounts)
+                for clip in {clip for account in changed for clip in self.by_author.get(account, ())}:
+                    self._transcripts[clip] = Transcript.of(self.entries[clip], self.ignored)
+            case _:
+                self.entries[entry.clip] = (*self.entries.get(entry.clip, ()), entry)
+                self._transcripts[entry.clip] = Transcript.of(self.entries[entry.clip], self.ignored)
+                if isinstance(entry, Written):
+                    self.by_author.setdefault(entry.author, {})[entry.clip] = entry
+        self.changes += 1
+
+    def of(self, clip: str) -> Transcript:
+        """Return the transcript of the file `clip`, which is empty if nothing has been written about it."""
+        return self._transcripts.get(clip, _UNTOUCHED)
+
+    def archive_clips(self) -> list[str]:
+        """Return the files of the parts of all recordings, in their order."""
+        return [part.clip for each in list(self.recordings.values()) for part in each.parts]
+
+    def count_by(self, account: str) -> int:
+        """Return for how many parts a person has written or accepted a text, or found that there is none."""
+        return sum(each.text is not None for each in list(self.by_author.get(account, {}).values()))
+
+
+def clean_text(typed: str) -> str:
+    """Return a text on one line, in the form NFC and without controls, so that equal spellings are equal."""
+    return unicodedata.normalize("NFC", " ".join(_UNSAFE.sub(" ", typed).split()))
+
+
+def _words(text: str) -> list[str]:
+    """Return a text's words without case and punctuation, since a full stop does not make a draft a person's text."""
+    letters = (each for each in text.casefold() if unicodedata.category(each)[0] != "P" or each in _LETTER_LIKE)
+    return "".join(letters).split()

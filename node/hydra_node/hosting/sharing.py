@@ -1,0 +1,51 @@
+"""Remember to which speech model a host's people may dictate.
+
+Only a model that the host keeps can be shared, because a withdrawal reaches the n-grams of those.
+"""
+
+from pathlib import Path
+
+import msgspec
+
+from hydra_node.errors import HydraError
+from hydra_node.hosting.folder import HostFolder
+from hydra_node.models.exported.script import script_placeholders
+from hydra_node.roles.sponsor.jobs.kept_models import list_kept_models, model_folder
+from hydra_node.roles.sponsor.jobs.records import load_record, save_record
+
+_FILE = "shared-model.json"
+
+
+class _Sharing(msgspec.Struct):
+    job: int | None = None
+
+
+def speech_models(folder: HostFolder) -> dict[int, str]:
+    """Return the title of each ended job of which a host keeps a speech model, by the job's number."""
+    home = folder.path.parent
+    kept = list_kept_models(home)
+    return {
+        each.number: each.title
+        for each in kept
+        if script_placeholders(model_folder(home, each.number)) == ["RECORDING"]
+    }
+
+
+def share(folder: HostFolder, job: int | None) -> None:
+    """Share the model of a job in place of any other or, with None, none. Raises HydraError if it is not kept."""
+    if job is not None and job not in speech_models(folder):
+        remedy = "name a job on recordings, a few minutes after its last checks have ended"
+        raise HydraError(f"the host keeps no speech model of job {job}", remedy=remedy)
+    save_record(folder.path / _FILE, _Sharing(job))
+
+
+def shared_job(folder: HostFolder) -> int | None:
+    """Return the number of the job whose model a host shares, or None."""
+    return (load_record(folder.path / _FILE, _Sharing) or _Sharing()).job
+
+
+def shared_model(folder: HostFolder) -> Path | None:
+    """Return the folder of the model that a host shares, or None."""
+    job = shared_job(folder)
+    model = model_folder(folder.path.parent, job) if job else None
+    return model if model and model.is_dir() else None

@@ -1,0 +1,256 @@
+"""Cut an organizer's recordings into the parts of a collection, and let a model draft the parts that wait for a text.
+
+The cuts depend on no model, so a later and better model can draft the same parts again. Both steps store their work as
+they go, and a repeated call goes on where the last has stopped. The functions block.
+"""
+
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from pathlib import Path, PurePosixPath
+
+import numpy as np
+from msgspec.structs import replace
+
+from hydra_node.collection import files, parts
+from hydra_node.collection.entries import Archived, ArchivePart, Drafted
+from hydra_node.collection.folder import Collection
+from hydra_node.collection.texts import TextState, clean_text
+from hydra_node.compute.exact.execution import cancellation_check
+from hydra_node.datasets import audio
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import ReadOptions, column_roles, values
+from hydra_node.datasets.readers import parts as time_columns
+from hydra_node.datasets.readers.batches.rows import records_of
+from hydra_node.datasets.readers.media import identify_recording
+from hydra_node.datasets.readers.parsing.archives import ARCHIVES, Extractor, explain_read_errors, format_of
+from hydra_node.datasets.readers.parsing.formats import TABLES
+from hydra_node.datasets.readers.sources import open_source
+from hydra_node.events import Busy, Listener, Note, Notice
+from hydra_node.models.exported.ctc_decoding import is_steady
+from hydra_node.models.exported.recognizer import RATE, split_at_pauses
+from hydra_node.models.speech.recognizers import Drafter
+from hydra_node.system import filesystem
+from hydra_node.system.terminal import pluralize
+from hydra_node.transcription import TranscriptFormat, Utterance
+from hydra_node.transcription.archive import clock, running_model
+from hydra_node.transcription.elan_filling import ElanForm
+from hydra_node.transcription.pieces import RecordingStream, Sound, SoundWindow, cut
+from hydra_node.transcription.sources import RecordingSource, find_sources, read_form
+
+PART_LENGTHS = {"usual_seconds": 6.0, "longest_seconds": 10.0}
+"""The lengths to which recordings are cut. A person can keep that much in mind while typing it on a phone."""
+_BATCH = 32  # parts that are stored together
+_SHORTEST_SAMPLES = RATE // 10
+
+
+def check_archive(paths: Sequence[Path], tiers: Sequence[str] = ()) -> None:
+    """Raise InvalidDataError unless some files and folders may hold recordings for `add_recordings`."""
+    plain = [each for each in paths if not (each.is_file() and format_of(each) in (*ARCHIVES, *TABLES))]
+    if plain:
+        _find_sources(plain, tiers, lambda _event: None)
+
+
+def add_recordings(collection: Collection, paths: Sequence[Path], tiers: Sequence[str], report: Listener) -> int:
+    """Cut the recordings in some files and folders into parts of a collection, and return how many parts are new.
+
+    An .eaf file stands for its recording, and its empty segments on some `tiers` become the parts. The texts in a table
+    of recordings become drafts.
+
+    Raises:
+        InvalidDataError: There is no recording, or none can be read. One among others is only named in a warning.
+    """
+    before = len(collection.state.texts.archive_clips())
+    with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as scratch:
+        unpacked = [_unpacked(each, scratch) for each in paths]
+        plain = [each for each in unpacked if not _add_table(collection, each, scratch, report)]
+        sources = _find_sources(plain, tiers, report) if plain else []
+        failures = []
+        for number, source in enumerate(sources, 1):
+            stage = f"cutting {source.name} ({number:,} of {len(sources):,})"
+            if error := _add_recording(collection, source, tiers, report, stage):
+                failures.append(InvalidDataError(f"{source.name}: {error.what}", remedy=error.remedy))
+                report(Notice(f"warning: left out {failures[-1]}"))
+    if failures and len(failures) == len(sources):
+        raise failures[0]
+    parts.write_table(collection)
+    added = max(0, len(collection.state.texts.archive_clips()) - before)
+    report(Note(f"added {pluralize(added, 'part')} to collection {collection.number}"))
+    return added
+
+
+def _find_sources(paths: Sequence[Path], tiers: Sequence[str], report: Listener) -> list[RecordingSource]:
+    nowhere = paths[0].absolute() / ".unwritten"
+    return find_sources(paths, nowhere, TranscriptFormat.EAF, tiers, lambda text: report(Note(text)))
+
+
+def _unpacked(path: Path, scratch: Path) -> Path:
+    if not (path.is_file() and format_of(path) in ARCHIVES):
+        return path
+    with explain_read_errors(path.name):
+        return Extractor(scratch).extract(path)
+
+
+def _add_recording(
+    collection: Collection, source: RecordingSource, tiers: Sequence[str], report: Listener, stage: str
+) -> InvalidDataError | None:
+    """Add those parts of a recording that the collection lacks. Return the error if none of it can be decoded."""
+    document = read_form(source.original, tiers) if source.original else None
+    name = PurePosixPath(Path(source.name).as_posix()).with_name(source.recording.name)
+    with explain_read_errors(source.name):
+        new = Archived(
+            key=parts.new_key(collection.state), name=clean_text(str(name)), source=identify_recording(source.recording)
+        )
+    recordings = list(collection.state.texts.recordings.values())
+    known = next((each for each in recordings if _identity(each) == _identity(new)), None)
+    if known and (known.is_whole or known.document != (document.text if document else "")):
+        report(Note(f"the collection has {known.name} already; to cut it anew, first remove it"))
+        return None
+    entry = replace(known, document="") if known else replace(new, document=document.text if document else "")
+    sound = RecordingStream(source.recording)
+    found = itertools.islice(_cut(sound, document, source.offset), len(known.parts) if known else 0, None)
+    while not entry.is_whole:
+        cancellation_check.get()()
+        batch = list(itertools.islice(found, _BATCH))
+        if sound.error and not sound.seconds:
+            return sound.error
+        is_whole = len(batch) < _BATCH
+        entry = replace(entry, seconds=sound.seconds, parts=tuple(part for part, _ in batch), is_whole=is_whole)
+        parts.add_parts(collection, [entry], {part.clip: content for part, content in batch})
+        entry = replace(entry, document="")
+        report(Busy(f"{stage}: {clock(sound.seconds)}"))
+    if sound.error:
+        report(Notice(f"warning: {source.name} is cut only to {clock(sound.seconds)}: {sound.error}"))
+    return None
+
+
+def _identity(recording: Archived) -> tuple[str, str]:
+    """Return what a recording has in common with itself, from whichever folder it is added."""
+    return recording.source, PurePosixPath(recording.name).name
+
+
+def _cut(sound: RecordingStream, document: ElanForm | None, offset: float) -> Iterator[tuple[ArchivePart, bytes]]:
+    """Yield the parts of a whole recording, or of the empty segments in its ELAN file, each with its file's content."""
+    if document is None:
+        yield from (_part(each.sound, each.offset) for each in cut(SoundWindow(sound.blocks()), PART_LENGTHS))
+        return
+    for tier, gaps in document.gaps.items():
+        window = SoundWindow(sound.blocks())  # the segments of different tiers may overlap
+        for gap in gaps:
+            start, end = max(0, gap.start + offset), gap.end + offset
+            if end - start > audio.MAX_SECONDS - 1:
+                pieces = [(each.sound, each.offset) for each in cut(window, PART_LENGTHS, start, end)]
+            else:
+                pieces = [(window.read(round(start * RATE), max(round(start * RATE), round(end * RATE))), start)]
+            for part, content in (_part(*each) for each in pieces if len(each[0]) >= _SHORTEST_SAMPLES):
+                yield replace(part, speaker=document.speaker_of(tier), tier=tier, annotation=gap.name), content
+
+
+def _part(sound: Sound, start: float) -> tuple[ArchivePart, bytes]:
+    samples = np.clip(np.rint(sound * audio.FULL_SCALE), -audio.FULL_SCALE, audio.FULL_SCALE - 1).astype(np.int16)
+    clip, content = files.encode_clip(samples)
+    return ArchivePart(clip, round(start, 3), round(start + len(sound) / RATE, 3)), content
+
+
+def _add_table(collection: Collection, path: Path, scratch: Path, report: Listener) -> bool:
+    """Add the rows of a table of recordings and drafts. Return False, and add nothing, if `path` is or has none."""
+    candidates = path.glob("metadata.*") if path.is_dir() else [path]
+    if not any(format_of(each) in TABLES for each in candidates):
+        return False
+    rows = _table_rows(path, filesystem.private_directory(scratch.resolve() / "table"), report)
+    recordings = {_identity(each): each for each in list(collection.state.texts.recordings.values())}
+    clips, has_rows = set(collection.state.texts.archive_clips()), False
+    while batch := list(itertools.islice(rows, _BATCH)):
+        cancellation_check.get()()
+        has_rows = True
+        entries: list[Archived | Drafted] = []
+        for new, _, draft in (each for each in batch if each[0].parts[0].clip not in clips):
+            known = recordings.setdefault(_identity(new), replace(new, key=parts.new_key(collection.state)))
+            entries.append(replace(new, key=known.key, seconds=max(known.seconds, new.seconds)))
+            recordings[_identity(new)] = replace(known, seconds=max(known.seconds, new.seconds))
+            entries += [Drafted(clip=new.parts[0].clip, text=draft)] if draft else []
+            clips.add(new.parts[0].clip)
+        parts.add_parts(collection, entries, {new.parts[0].clip: content for new, content, _ in batch})
+        report(Busy(f"reading {path.name}: {pluralize(len(clips), 'part')}"))
+    return has_rows
+
+
+def _table_rows(path: Path, scratch: Path, report: Listener) -> Iterator[tuple[Archived, bytes, str]]:
+    """Yield each row of a table as a recording with one part and no key, with its file's content and its draft."""
+
+    def note(text: str) -> None:
+        report(Note(text))
+
+    with closing(open_source(str(path), ReadOptions(), scratch, note)) as table:
+        for where, record in records_of(table):
+            column, columns = column_roles.find_transcript(record), time_columns.find_columns(record)
+            sound = next((cell for cell in record.values() if isinstance(cell, values.Recording)), None)
+            if not (column or (sound and sound.times)):
+                return  # the table only lists whole recordings
+            try:
+                if sound is None:
+                    raise InvalidDataError("its recording is missing")
+                samples = sound.decode()
+            except InvalidDataError as error:
+                report(Notice(f"warning: left out {where}: {error}"))
+                continue
+            start = time_columns.to_excerpt(time_columns.times_in(record, columns)).start if sound.times else 0
+            clip, content = files.encode_clip(samples)
+            speaker = next((values.to_name(record[name]) for name in audio.speaker_columns(record)), "")
+            part = ArchivePart(clip, start, round(start + len(samples) / RATE, 3), clean_text(speaker))
+            name = clean_text(sound.name.replace("\\", "/")) or PurePosixPath(clip).name
+            recording = Archived(key=0, name=name, source=sound.source, seconds=part.end, parts=(part,), is_whole=True)
+            yield recording, content, clean_text(values.to_text(record.get(column)))
+
+
+def draft_parts(collection: Collection, model: Callable[[], Path], name: str, threads: int, report: Listener) -> int:
+    """Let a model draft each part that waits for a text, unless it has drafted that before. Return their number.
+
+    Args:
+        collection: The collection.
+        model: Returns the folder of an exported speech model. It is called only if there is work to do.
+        name: What the record calls the model, such as "job 3".
+        threads: The CPU threads that compute.
+        report: Receives the progress, and warnings.
+    """
+    waiting = (each for each in parts.list_parts(collection.state) if each.transcript.state is TextState.WAITING)
+    clips = [
+        each.clip for each in waiting if not (each.sentence or any(d.model == name for d in each.transcript.drafts))
+    ]
+    if not clips:
+        return 0
+    folder, done = model(), 0
+    report(Busy("loading the model"))
+    with running_model(folder, threads, report) as (drafter, pool, _):
+
+        def draft(clip: str) -> Drafted | None:
+            try:
+                heard = hear_clip(drafter, files.read_clip(collection.path, clip))
+            except files.DamagedFileError as error:
+                if clip in collection.state.clips():  # and not merely withdrawn meanwhile
+                    report(Notice(f"warning: {error}"))
+                return None
+            return Drafted(
+                clip=clip, text=heard.text, confidence=heard.confidence and round(heard.confidence, 4), model=name
+            )
+
+        size = max(_BATCH, 4 * threads)
+        for start in range(0, len(clips), size):
+            report(Busy(f"drafting part {start + 1:,} of {len(clips):,}"))
+            drafts = []
+            for found in pool.map(draft, clips[start : start + size]):
+                cancellation_check.get()()
+                drafts += [found] if found else []
+            parts.add_drafts(collection, drafts)
+            done += len(drafts)
+    parts.write_table(collection)
+    return done
+
+
+def hear_clip(drafter: Drafter, clip: audio.Clip) -> Utterance:
+    """Return what a model hears in a clip, which is first cut into pieces like those that the model has learned."""
+    sound = audio.to_waveform(clip)
+    pieces = [] if is_steady(sound) else split_at_pauses(sound, drafter.clip_lengths)
+    heard = [drafter.draft(each) for each in pieces if not is_steady(each)]
+    text = clean_text(" ".join(text for text, _ in heard))
+    return Utterance(0, len(clip) / RATE, text, [word for _, words in heard for word in words])

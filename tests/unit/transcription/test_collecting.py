@@ -1,0 +1,175 @@
+"""An archive joins a collection, is drafted and corrected, and comes back as annotation files and as a dataset."""
+
+import csv
+
+import pympi
+import pytest
+from praatio import textgrid
+
+from hydra_node import Client, Config, HydraError
+from hydra_node.collection import parts
+from hydra_node.collection.texts import TextState
+from hydra_node.datasets import importing, sharded
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.splitting import split_dataset
+from hydra_node.models.speech.alignment import Word
+from hydra_node.models.speech.recognizers import Drafter
+from hydra_node.transcription import archive, collecting
+from tests.support.collections import create, give, holds
+from tests.support.ipfs.datasets import Memory, write_files
+from tests.support.recordings import recording, speak
+from tests.unit.transcription.test_archive import LENGTHS, conversation
+
+STARTS = [1, 13, 25, 37, 49]
+
+
+@pytest.fixture
+def stored(tmp_path):
+    return create(tmp_path / "home/host")
+
+
+@pytest.fixture
+def events():
+    return []
+
+
+@pytest.fixture
+def client(tmp_path, stored, events, monkeypatch):
+    def draft(sound):
+        return "a guess", [Word(0, len(sound) / 16_000, "a guess", 0.5)]
+
+    monkeypatch.setattr(archive, "load_drafter", lambda _: Drafter(LENGTHS, draft))
+    write_files(tmp_path, {"in/day 1/story.wav": recording(conversation(STARTS, 55)), "model/README.md": b"first"})
+    return Client(Config(home=tmp_path / "home"), on_event=events.append, confirm=lambda _: True)
+
+
+@pytest.fixture
+def corrected(client, stored, tmp_path):
+    """Return a collection whose parts are written, accepted, disputed, without words, and only drafted."""
+    collection = client.collection(1)
+    assert (collection.add_recordings(tmp_path / "in"), collection.draft(tmp_path / "model")) == (5, 5)
+    texts = [{"ada": "[laughs] wá <b> ngá"}, {"ada": "A guess."}, {"ada": "one", "bola": "two"}, {"ada": ""}]
+    for part, written in zip(collection.parts(), texts, strict=False):
+        parts.write_texts(stored, part.clip, written)
+    return collection
+
+
+def read_again(folder, **more):
+    ipfs, options = Memory(), ReadOptions(keep_unused=False, keep_speakers=True, **more)
+    return sharded.open_dataset(ipfs, importing.create(ipfs, str(folder), options, license_name="none", report=print))
+
+
+def pull(client, out):
+    client.dataset("campaign:1").export(out)
+    tables = (each.read_text(encoding="utf-8").splitlines() for each in out.glob("*/metadata.csv"))
+    return {row["text"]: row for table in tables for row in csv.DictReader(table)}
+
+
+def test_a_recording_is_cut_at_its_pauses_once_and_keeps_its_times(corrected, tmp_path):
+    found = corrected.parts()
+    assert {each.recording for each in found} == {"day 1/story.wav"}
+    assert all(
+        start - 1 < each.start <= start < start + 1.5 < each.end for each, start in zip(found, STARTS, strict=True)
+    )
+    assert corrected.add_recordings(tmp_path / "in/day 1/story.wav") == corrected.draft(tmp_path / "model") == 0
+    (tmp_path / "model/README.md").write_text("a better one")
+    assert corrected.draft(tmp_path / "model") == 1
+
+
+def test_an_interrupted_recording_goes_on_and_an_unreadable_one_is_named(client, tmp_path, monkeypatch, events):
+    add_parts, collection = parts.add_parts, client.collection(1)
+    with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
+        patch.setattr(collecting, "_BATCH", 2)
+        patch.setattr(parts, "add_parts", lambda *arguments: add_parts(*arguments) or 1 / 0)
+        collection.add_recordings(tmp_path / "in")
+    (tmp_path / "in/broken.wav").write_bytes(b"no sound")
+    assert collection.add_recordings(tmp_path / "in") == 3 and "left out broken.wav" in "".join(map(str, events))
+    assert [round(each.start + 0.4) for each in collection.parts()] == STARTS
+    with pytest.raises(HydraError, match=r"broken\.wav: not a supported audio file"):
+        collection.add_recordings(tmp_path / "in/broken.wav")
+
+
+def test_the_annotation_file_keeps_drafts_apart_from_what_people_have_written(corrected, tmp_path):
+    expected = {"transcript": ["[laughs] wá <b> ngá"], "accepted draft": ["A guess."], "draft": ["a guess"] * 2}
+    [file] = corrected.save_transcripts(tmp_path / "eaf")
+    document = pympi.Eaf(str(file))
+    assert (
+        file == tmp_path / "eaf/day 1/story.eaf"
+        and document.media_descriptors[0]["RELATIVE_MEDIA_URL"] == "./story.wav"
+    )
+    assert {name: [each[2] for each in document.get_annotation_data_for_tier(name)] for name in expected} == expected
+    [file] = corrected.save_transcripts(tmp_path / "praat", format="textgrid")
+    grid = textgrid.openTextgrid(str(file), includeEmptyIntervals=False)
+    assert {each.name: [entry.label for entry in each.entries] for each in grid.tiers} == expected
+    [file] = corrected.save_transcripts(tmp_path / "plain", format="txt")
+    assert file.read_text(encoding="utf-8").splitlines() == ["[laughs] wá <b> ngá", "A guess."]
+
+    (tmp_path / "eaf/day 1/story.wav").hardlink_to(tmp_path / "in/day 1/story.wav")
+    assert [row["text"] for row in read_again(tmp_path / "eaf")] == ["wá ngá"]
+
+
+def test_an_elan_file_comes_back_with_only_its_checked_gaps_filled(client, stored, tmp_path):
+    document = pympi.Eaf()
+    document.add_linked_file("story.wav", "./story.wav")
+    document.add_tier("tx@Ann", part="Ann")
+    for start, text in zip(STARTS, ["mine", "", "", "", ""], strict=True):
+        document.add_annotation("tx@Ann", 1000 * start, 1000 * start + 1700, text)
+    document.to_file(str(tmp_path / "in/day 1/story.eaf"))
+    collection = client.collection(1)
+    collection.add_recordings(tmp_path / "in")
+    collection.draft(tmp_path / "model")
+    written, accepted, *_ = found = collection.parts()
+    assert [(each.start, each.end) for each in found] == [(start, start + 1.7) for start in STARTS[1:]]
+    collection.settle(written.clip, "theirs")
+    parts.write_texts(stored, accepted.clip, {"ada": "a guess"})
+
+    [file] = collection.save_transcripts(tmp_path / "out", format="srt")
+
+    texts = [each[2] for each in sorted(pympi.Eaf(str(file)).get_annotation_data_for_tier("tx@Ann"))]
+    assert texts == ["mine", "theirs", "a guess", "", ""]
+    (file.with_suffix(".wav")).hardlink_to(tmp_path / "in/day 1/story.wav")
+    assert [row["text"] for row in read_again(tmp_path / "out")] == ["mine", "theirs"]
+    assert pull(client, tmp_path / "data")["theirs"]["speaker_id"].startswith("person-")
+    assert not holds(tmp_path / "data", "Ann")
+
+
+def test_the_texts_of_a_table_are_only_drafts(client, tmp_path):
+    files = {f"{number}.wav": recording(speak(number)) for number in range(3)}
+    table = b"file_name,text\n0.wav,first\n1.wav,\n2.wav,third\nabsent.wav,fourth\n"
+    folder, collection = write_files(tmp_path / "drafts", files | {"metadata.csv": table}), client.collection(1)
+    assert [collection.add_recordings(folder) for _ in range(2)] == [3, 0]
+    assert [each.transcript.draft for each in collection.parts()] == ["first", "", "third"]
+    with pytest.raises(HydraError, match=r"has a checked text \(3 waiting for a text\)"):
+        client.dataset("campaign:1")
+
+
+def test_the_dataset_has_only_checked_texts_and_a_removal_reaches_it(corrected, client, stored, tmp_path, events):
+    upload, _ = give(stored, "read aloud", "0x" + "1" * 40)
+    parts.write_texts(stored, upload.rows[0]["audio"], {"bola": "as it was said"})
+    (tmp_path / "in/other.wav").write_bytes(recording(speak(7)))
+    corrected.add_recordings(tmp_path / "in")
+    damaged = next(each for each in corrected.parts() if each.recording == "other.wav")
+    corrected.settle(damaged.clip, "lost")
+    (stored.path / damaged.clip).write_bytes(b"")
+
+    rows = pull(client, tmp_path / "data")
+
+    marks = {text: (row["review_result"], row["accepted_draft"]) for text, row in rows.items()}
+    assert marks == {"as it was said": ("corrected", ""), "wá ngá": ("written", ""), "A guess.": ("accepted", "yes")}
+    assert "1 with texts that differ" in "".join(map(str, events))
+    data = read_again(tmp_path / "data", split="all")
+    held_out = [row["text"] for row in data.take(split_dataset(data, 0.9).validation)]
+    assert held_out and [row["text"] for row in data if row["accepted_draft"]] == ["A guess."] != held_out
+
+    before = client.dataset("campaign:1")
+    corrected.remove_recording("day 1/story.wav")
+    assert before.export(tmp_path / "later") == 1 and not holds(stored.path, "guess")
+
+
+def test_a_listeners_correction_reaches_a_dataset_of_sentences_unless_it_is_disputed(client, stored, tmp_path):
+    for text, written in {"kept": {}, "wrong": {"ada": "right"}, "unclear": {"ada": "one", "bola": "two"}}.items():
+        upload, _ = give(stored, text, "0x" + "1" * 40)
+        parts.write_texts(stored, upload.rows[0]["audio"], written)
+    results = {text: row["review_result"] for text, row in pull(client, tmp_path / "data").items()}
+    assert results == {"kept": "unscored", "right": "corrected"}
+    assert [each.transcript.state for each in client.collection(1).parts()] == [TextState.WRITTEN, TextState.DISPUTED]
