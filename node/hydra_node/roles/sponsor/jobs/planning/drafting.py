@@ -32,6 +32,7 @@ from hydra_node.models.recipe import (
     SmallModel,
 )
 from hydra_node.models.speech.written_texts import WrittenTexts, is_written_text, read_texts
+from hydra_node.roles.sponsor.aligning import aligning_with
 from hydra_node.roles.sponsor.jobs.holdout_check import check_holdout
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.request import JobRequest
@@ -132,9 +133,10 @@ def gather(
     for name in [each for each in sources if each not in parts]:
         like = next((first.used_columns() for first in parts.values()), ())
         _check_drop(options, like)
-        cid = importing.create(
-            ipfs, sources[name], options, license_name=license_name, report=report, like=like, pseudonyms=pseudonyms
-        )
+        with aligning_with(model):
+            cid = importing.create(
+                ipfs, sources[name], options, license_name=license_name, report=report, like=like, pseudonyms=pseudonyms
+            )
         parts[name] = sharded.open_dataset(ipfs, cid)
     if len(parts) == 1:
         [only] = parts.values()
