@@ -90,6 +90,7 @@ nav:
       - Gas costs: reference/gas.md
       - Mutation testing: reference/mutants.md
       - Benchmarks: reference/benchmarks.md
+      - reference/tried.md
       - reference/glossary.md
   - Explanation:
       - explanation/architecture.md

@@ -8,9 +8,9 @@ the estimator, the forecast of periodic load and every rule.
 
 The cases whose names begin with `speech_` or `table_` have the sizes of planned jobs, and no warmup. In those that end
 in `_owners`, machines of speeds 1:2:4:8 slow down while their owners use them, and leave and return. Clips differ in
-cost, so `equal` gives all trainers the same work. The oracle ignores micro-batches, and may split a clip. Those that begin
-with `recognizer_` are the default speech job on an hour of clips, which all contenders send where they are cached, and
-which the oracle has cached everywhere.
+cost, so `equal` gives all trainers the same work. The oracle ignores micro-batches, and may split a clip. Those that
+begin with `recognizer_` are the default speech job on an hour of clips, which all contenders send where they are
+cached, and which the oracle has cached everywhere.
 
 The results hold under the simulator's assumptions. `python -m benchmarks.batch_processes` runs real trainers.
 """

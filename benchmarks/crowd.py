@@ -6,7 +6,8 @@ ARCHIVE is as for `benchmarks.recognizer`. All training is real, in exact arithm
 is simulated, by `support.swarm_time`. A core takes 0.011 s for one layer's forward pass on a second of sound, and the
 rest of a gradient in proportion to its operations. Every machine is a straggler now and then.
 
-- The contender `one` is the job of `job create --local` on one core, with its cache.
+- The contender `one` is the job of `job create --local` on one core, with its cache. If its loss has stopped falling
+  before its last step, as it may on few clips, a shorter job would do, and the speedup is too high.
 - `hydra` is the planner's job for 16 trainers of one core, with its shares, codec and clipping. In the case `homes`,
   they have uplinks of 20 Mbit/s behind routers, and in `room` a wired LAN. One validator audits them, as on a hosted
   network. If both cases get the same batch, the runs with the homes' coarser codec also stand for the room.
@@ -21,14 +22,16 @@ enclose the loss of `one`, to which the figures are interpolated. A crowd that n
 - `closed_speedup` is `speedup` if no router opens a port, so that one relay carries 30% of the traffic and not 13%.
 
 The cases that end in `10h` are predictions for ten hours of speech, in clips that vary in length as the archive's do,
-around 5 s. Their `worth` follows the planner's formula, with a critical batch that is fitted to the runs above. Those
-that begin with `four` have four laptops of four cores, and their `one` is one of them.
+around 5 s. Their `worth` follows the planner's formula, with a critical batch that is fitted to the runs above, and
+`planned_worth` is the planner's own. Those that begin with `four` have four laptops of four cores, and their `one`
+is one of them.
 
 Each run takes one to two hours of a core for 1,200 clips. They resume from the folder `--out`, by default beside OUT.
 """
 
 import argparse
 import contextlib
+import hashlib
 import math
 import re
 import tempfile
@@ -196,8 +199,9 @@ def measure(runs: SpeechRuns, cases: Sequence[str], most_runs: int) -> Iterator[
         scale = LONG_CLIPS * LONG_CLIP_SECONDS / (planned.clips * clip_seconds)
         for name, trainers, cores in ((f"{case} 10h", CROWD_SEATS, 1), (f"four {case} 10h", 4, 4)):
             spec = long.for_crowd(links, trainers, cores)
-            spec = long.resized(spec, samples(long.alone) / fitted_worth(job, figures, long, spec.global_batch))
-            yield name, *with_start(links, scale, *long.compare(spec, links, cores))
+            fitted = long.resized(spec, samples(long.alone) / fitted_worth(job, figures, long, spec.global_batch))
+            alone, predicted = with_start(links, scale, *long.compare(fitted, links, cores))
+            yield name, alone, predicted | {"planned_worth": samples(long.alone) / samples(spec)}
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -217,6 +221,10 @@ def main(argv: Sequence[str] | None = None) -> None:
     with contextlib.ExitStack() as stack:
         folder = options.out or (options.json and options.json.with_suffix(".files"))
         folder = Path(folder or stack.enter_context(tempfile.TemporaryDirectory())).absolute()
+        with options.archive.open("rb") as file:
+            folder /= (
+                f"{hashlib.file_digest(file, 'sha256').hexdigest()[:12]}-{options.clips}-{Path(options.model).name}"
+            )
         ipfs = stack.enter_context(offline_ipfs(folder))
         runs = SpeechRuns.open(ipfs, folder, options.archive, options.clips, options.model)
         for case, *both in measure(runs, options.cases, options.runs):

@@ -32,6 +32,7 @@ from hydra_node.roles.sponsor.jobs.planning.crowd import LinkKind
 
 JITTER = 0.05  # the standard deviation of a contribution's log time
 STRAGGLER_CHANCE, STRAGGLER_SLOWDOWN = 0.01, 2.0
+OPTIMIZER_SHARE = 0.25  # of a trainer's time between two steps; the rest is for hashing, sending and storing
 LINKS: dict[LinkKind, tuple[float, float, float]] = {
     "home": (100 * MEGABIT, 20 * MEGABIT, 0.05),
     # A LAN's latency stands for the signatures and the writes to disk in each round of messages.
@@ -82,7 +83,8 @@ def seconds_alone(spec: EngineSpec, clips: Clips, laptop: Laptop) -> float:
     """Return the time in which one machine takes all steps of a job, with its cache and without any exchange."""
     random, batch = np.random.default_rng(spec.seed), spec.global_batch
     steps = [((step * batch, (step + 1) * batch),) for step in range(spec.steps)]
-    return sum(laptop.gradient_seconds(clips, ranges, random) + laptop.update_seconds(spec) for ranges in steps)
+    updating = OPTIMIZER_SHARE * laptop.update_seconds(spec)
+    return sum(laptop.gradient_seconds(clips, ranges, random) + updating for ranges in steps)
 
 
 @dataclass
@@ -179,7 +181,8 @@ class VirtualCrowd(Swarm):
         positions = [position for part in expected for position in range(*part)]
         indices, frozen = clips.times(expected)
         is_missing = np.array([each not in laptop.cached for each in indices], bool)
-        frozen *= is_missing * clips.costs.frozen_share / laptop.speed / laptop.cores
+        frozen *= is_missing * clips.costs.frozen_share / laptop.speed
+        frozen /= math.sqrt(laptop.cores)  # they share one sample, which is less efficient
         self._lookaheads[name] = _Lookahead(deque(zip(positions, frozen.tolist(), strict=True)), now + seconds)
         telemetry = Telemetry(work, seconds, overhead_seconds=laptop.update_seconds(self._spec))
         result = Contribution(self._vector.values, count_positions(ranges), telemetry)

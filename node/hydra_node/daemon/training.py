@@ -12,7 +12,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.daemon.activity import Activity
-from hydra_node.daemon.governor import Governor
+from hydra_node.daemon.governor import CHECK_SECONDS, Governor
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Event, Joined, Listener, Notice, Step, Topic
 from hydra_node.p2p.host import Host
@@ -125,8 +125,11 @@ async def train_within(
         lines.report(event)
 
     async def measure_speed() -> None:
-        if client.rpc.host_key is not None:  # only a host's sponsors learn it
-            governor.core_speed = await asyncio.to_thread(core_speed)
+        while client.rpc.host_key is not None and not governor.core_speed:  # only a host's sponsors learn it
+            if governor.pause_reason:
+                await asyncio.sleep(CHECK_SECONDS)
+            else:
+                governor.core_speed = await asyncio.to_thread(core_speed)
 
     async with governor.enforce_limits(apply):
         training = partial(train, host, client, governed, observe, lambda jobs: me.update(attending=tuple(jobs)))

@@ -262,7 +262,8 @@ class StartJob(PlanJob, tag="train"):
     is_here: bool = False
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
-        request = self._request(client, folder, self.model, TrainingOptions(quick=self.quick, epochs=self.epochs))
+        training = TrainingOptions(quick=self.quick, epochs=self.epochs, min_trainers=1)
+        request = self._request(client, folder, self.model, training)
         if self.is_here:  # slower computers would only add an exchange to each step
             request = dataclasses.replace(request, trainers=[client.address])
         return {"job": client.create_job(request).number}

@@ -9,7 +9,6 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-import joblib
 import msgspec
 from eth_utils.address import to_checksum_address
 
@@ -17,7 +16,7 @@ from hydra_node.chain.bindings.events import JobEnded
 from hydra_node.chain.contracts.lifecycle import end_reason, opening_event, phase_of
 from hydra_node.client.volunteer import VolunteerStatus
 from hydra_node.collection.folder import Collection
-from hydra_node.daemon.activity import earnings_of
+from hydra_node.daemon.activity import TrainerState, earnings_of
 from hydra_node.dashboard import training
 from hydra_node.dashboard.actions import PageAction
 from hydra_node.dashboard.collections import (
@@ -47,6 +46,7 @@ from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.roles.sponsor.job_choices import quick_and_overnight
 from hydra_node.roles.sponsor.jobs.records import load_record
+from hydra_node.session.limits import Limits
 
 MAX_JOBS = 50
 MAX_CAMPAIGNS = 20
@@ -177,7 +177,7 @@ def model_inputs(export: Path) -> dict[str, Any]:
 
 
 def describe_choices(
-    status: TaskStatus | None, computers: Sequence[Computer], *, is_lent: bool
+    status: TaskStatus | None, computers: Sequence[Computer], own_trainer: TrainerState, limits: Limits
 ) -> list[dict[str, Any]]:
     """Return the JSON of the two versions of a planned training job between which the dashboard lets the user choose.
 
@@ -187,14 +187,18 @@ def describe_choices(
     Args:
         status: The status of the task that plans the job. If it has no plan yet, the result is an empty list.
         computers: The network's computers. The times are estimated for those that are ready to train.
-        is_lent: Whether this computer has a trainer, and so is among the `computers`.
+        own_trainer: The state of this computer's trainer, which is among the `computers` unless it is stopped.
+        limits: What that trainer may use of this computer.
     """
     if status is None or "plan" not in status.result:
         return []
     plan = msgspec.convert(status.result["plan"], Plan)
+    is_lent = own_trainer is not TrainerState.STOPPED
     # If it is the only one that is ready, a job that is reserved for it would only shut out those that come later.
     has_others = sum(each.state is ComputerState.READY for each in computers) > is_lent
-    return [each._asdict() for each in quick_and_overnight(plan, computers, joblib.cpu_count() if has_others else 0)]
+    own = Computer("", False, ComputerState.READY, "", limits.usable_threads, plan.core_speed * limits.cpu_limit)
+    is_free = own_trainer not in (TrainerState.PAUSED, TrainerState.TRAINING)
+    return [each._asdict() for each in quick_and_overnight(plan, computers, own if has_others and is_free else None)]
 
 
 def _status(view: ChainView, number: int) -> dict[str, Any]:

@@ -23,7 +23,6 @@ from aiohttp.typedefs import Handler
 
 from hydra_node.chain.rpc.client import RETRY_SECONDS
 from hydra_node.client.client import Client
-from hydra_node.daemon.activity import TrainerState
 from hydra_node.dashboard import commands, pages
 from hydra_node.dashboard.actions import CreateCampaign, ExportDataset, PageAction, ReopenCollection
 from hydra_node.dashboard.collections import ReviewIndex, describe_changes
@@ -151,8 +150,8 @@ class Dashboard(WebServer):
         def describe() -> dict[str, Any]:
             group = describe_group(self._client, self._network, with_members="members" in request.query)
             status = SavedTask(self._runner.folder / "train").status()
-            is_lent = group["own_trainer"] is not TrainerState.STOPPED
-            return group | {"choices": pages.describe_choices(status, group["computers"], is_lent=is_lent)}
+            limits = self._client.volunteer.limits()
+            return group | {"choices": pages.describe_choices(status, group["computers"], group["own_trainer"], limits)}
 
         async with self._client_in_use:
             return json_response(await asyncio.to_thread(describe))

@@ -7,7 +7,6 @@ import contextlib
 import re
 import shutil
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Self
 
@@ -93,6 +92,7 @@ def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
 
     Samples that contributors gave are deleted at once, since this node would not learn of their withdrawal. Blocking.
     """
+    kept_weights.release_if_damaged(store)
     for pin in store.pins():
         name, content = tags.read(store, pin)
         found = _INPUT_TAG.match(name)
@@ -125,12 +125,18 @@ def require_room(store: BlockStore, needed: int, inputs: StoredInputs | None = N
     Raises:
         HydraError: There is not enough room even so.
     """
-    for make_room in (partial(store.gc, grace_seconds=GRACE_SECONDS), partial(kept_weights.release, store)):
-        with contextlib.suppress(HydraError):
-            _check_room(store, needed, inputs)
-            return
-        make_room()
-    _check_room(store, needed, inputs)
+    with contextlib.suppress(HydraError):
+        _check_room(store, needed, inputs)
+        return
+    kept_weights.release_if_damaged(store)
+    store.gc(grace_seconds=GRACE_SECONDS)
+    try:
+        _check_room(store, needed, inputs)
+    except HydraError:
+        # Only for a job that then fits, or anybody could delete the weights by opening one that is too large.
+        _check_room(store, needed - kept_weights.stored_bytes(store), inputs)
+        kept_weights.release(store)
+        _check_room(store, needed, inputs)
 
 
 def _check_room(store: BlockStore, needed: int, inputs: StoredInputs | None) -> None:

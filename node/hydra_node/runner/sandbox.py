@@ -126,6 +126,7 @@ class ResourceBudget:
         manifest = self.summary.manifest
         is_on_cpu = self.worker.device == CPU
         counted = sum(self.summary.operations[bucket] for bucket in buckets) / self.speed
+        counted *= 1 if is_whole else self.summary.frozen_share
         threads = self.worker.threads if is_on_cpu else DRIVER_THREADS  # a thread spins while it waits for another
         overhead = _SECONDS_PER_RUN + _SECONDS_PER_TENSOR * (len(manifest.parameters) + len(manifest.frozen))
         running = threads * (TIME_TOLERANCE * counted + (1 + len(buckets)) * overhead)

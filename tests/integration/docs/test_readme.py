@@ -1,4 +1,4 @@
-"""Run the README's commands as printed: a first model, then a hosted network with a member and a phone."""
+"""Run the README's commands as printed: a first model, a hosted network with a member and a phone, and Ganache."""
 
 import contextlib
 import csv
@@ -21,12 +21,12 @@ from tests.support.hosting import printed_link, printed_page_link
 from tests.support.hub import require_model
 from tests.support.model_cards import run_card_code
 from tests.support.paths import ROOT
-from tests.support.tutorials import blocks_in
+from tests.support.tutorials import blocks_in, shell_running
 
 README = ROOT / "README.md"
 BLOCKS = [[line.partition(" #")[0].strip() for line in block] for block in blocks_in(README)]
 # A further block fails here, until a test runs it.
-SET_UP, HOST, JOIN, TRAIN_TOGETHER, COLLECT, FINISH, TRAIN_LOCALLY = BLOCKS
+SET_UP, HOST, JOIN, TRAIN_TOGETHER, COLLECT, FINISH, TRAIN_LOCALLY, ON_GANACHE = BLOCKS
 INSTALLATIONS = (HOST[0], JOIN[0])
 NOT_RUN = {
     "git clone URL hydra && cd hydra",
@@ -176,3 +176,14 @@ def test_a_group_trains_on_what_a_phone_gave(reader: Terminal, texts: Texts, tmp
 
     for model in ("our-model", "our-next-model"):
         assert accuracy_without_hydra(reader.checkout / model, texts) >= 0.8
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_a_trainer_stakes_and_is_paid_on_ganache(reader: Terminal) -> None:
+    (reader.checkout / ".venv").unlink()  # which the shell links itself
+    commands = [f"{each} <<< y" if each.startswith("hydra-node") else each for each in ON_GANACHE]
+    with shell_running(commands, reader.checkout, reader.home) as shell:
+        printed, _ = shell.communicate()
+    assert shell.returncode == 0, printed
+    assert re.search(r"claimed [\d,.]*[1-9][\d,.]* HYDRA", printed), printed

@@ -55,6 +55,8 @@ def test_a_sponsor_sees_who_has_paused_before_and_while_the_job_waits(
         plan = sponsor.plan_job(JobRequest(data=rows, model="mlp", columns=columns))
         assert plan.spec["min_trainers"] == 1 and "with 1 computer ready now" in plan.message
         assert "--local is at least as fast" in plan.message
+        alone = sponsor.plan_job(JobRequest(data=rows, model="mlp", columns=columns, trainers=[ann.address]))
+        assert alone.spec["seats"] == 1
         ann.volunteer.pause(hours=1)
         assert until(sponsor, "Ann", ComputerState.PAUSED).reason.startswith("paused by its owner until ")
         (listed,) = (each for each in host.network.members() if each.name == "Ann")

@@ -133,8 +133,17 @@ async def test_the_last_jobs_frozen_weights_stay_until_their_room_is_needed(tmp_
         disk.require_room(host.store, 20_000)
         assert host.store.has(second)
         host.store.read_quota = lambda: 50_000
+        with pytest.raises(HydraError, match="disk_limit"):
+            disk.require_room(host.store, 10**6)
+        assert host.store.has(second)
         disk.require_room(host.store, 45_000)
         assert not host.store.has(second)
+
+        host.store.read_quota = lambda: None
+        damaged = await asyncio.to_thread(finish, 5, bytes(9002))
+        host.store._path(damaged.digest).unlink()
+        disk.unpin_inputs(host.store, lambda _: False)
+        assert not host.store.pins()
 
 
 async def test_a_cache_gets_what_a_job_leaves_of_the_quota(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ the gradients are exchanged, the trainer downloads the samples that it expects n
 
 import asyncio
 import logging
+import math
 import statistics
 import sys
 import threading
@@ -36,6 +37,7 @@ from hydra_node.errors import HydraError
 
 # Windows counts CPU time in ticks of 16 ms. Most short measurements are then zero, and only their mean is right.
 _MIN_MEASURED_SECONDS = 0.1 if sys.platform == "win32" else 0.0
+_LOOKAHEAD_PIECES = 8
 
 _T = TypeVar("_T")
 _log = logging.getLogger(__name__)
@@ -255,29 +257,30 @@ class TrainingWorkload:
     def _look_ahead(self, ranges: Ranges) -> None:
         """Begin to prepare the samples at `ranges`, which this trainer expects in the next step."""
         if self._preparing is not None and self._preparing.done():
-            self._preparing.result()
+            self._preparing.result()  # raises what has gone wrong, such as a job that exceeds its limits
         self._next_step_began = threading.Event()
         self._preparing = self._lookahead.submit(self._prepare, ranges, self._next_step_began)
 
     def _prepare(self, ranges: Ranges, is_late: threading.Event) -> None:
-        """Download the samples at `ranges` and run their frozen layers, one by one, until it `is_late` for that."""
-        if is_late.is_set():
-            return
+        """Download the samples at `ranges` and run their frozen layers, piece by piece, until it `is_late` for that."""
         model = self._model
-        try:
-            samples = self._samples.draw(self._sampler, ranges)
-            positions = [position for part in ranges for position in range(*part)] if self._has_frozen_layers else []
-            for row, position in enumerate(positions):
-                with self._model_lock:
-                    if is_late.is_set():
-                        return
+        # The next step waits for the piece that has been begun.
+        size = 1 if self._has_frozen_layers else math.ceil(count_positions(ranges) / _LOOKAHEAD_PIECES)
+        for piece in ((at, min(at + size, stop)) for start, stop in ranges for at in range(start, stop, size)):
+            if is_late.is_set():
+                return
+            try:
+                samples = self._samples.draw(self._sampler, [piece])
+            except HydraError as error:  # whoever gets these samples meets the same error, and reports it
+                _log.debug("cannot fetch the samples %s in advance: %s", piece, error)
+                return
+            with self._model_lock:
+                if self._has_frozen_layers and not is_late.is_set():
                     pause = partial(self._pause, Throttle.start(self._options.cpu_limit, model.cpu_seconds))
                     cancellation_check.set(pause)
-                    model.prepare(samples.take(np.array([row])))
-                    self._prepared.append((position, position + 1))
+                    model.prepare(samples)
+                    self._prepared.append(piece)
                     pause(is_last=True)
-        except (HydraError, CancelledError) as error:  # whoever gets these samples meets the same error, and reports it
-            _log.debug("has stopped preparing the samples %s: %r", ranges[:4], error)
 
     def _telemetry(self, ranges: Ranges, spent: float) -> Telemetry:
         """Describe the contribution for `ranges`, which took `spent` seconds, so that the leader can size the next.

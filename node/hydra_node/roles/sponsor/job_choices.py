@@ -54,11 +54,13 @@ class JobChoice(NamedTuple):
     is_here: bool = False
 
 
-def quick_and_overnight(plan: Plan, computers: Sequence[Computer], own_cores: int = 0) -> tuple[JobChoice, JobChoice]:
+def quick_and_overnight(
+    plan: Plan, computers: Sequence[Computer], own: Computer | None = None
+) -> tuple[JobChoice, JobChoice]:
     """Return the planned job cut to about an hour, and the best job that fits into a night.
 
     Each makes at least one pass over the data, however long that takes. Only `computers` that are ready count.
-    Where the `own_cores` of the machine that has made the plan are as fast, and the job is not short, they train it.
+    Where the organizer's `own` computer alone is as fast, and the job is not short, that one trains it.
     """
     spec = TrainingSpec.make(**plan.spec)
     passes = spec.steps * spec.global_batch / plan.train_samples
@@ -74,11 +76,9 @@ def quick_and_overnight(plan: Plan, computers: Sequence[Computer], own_cores: in
             return count * job_seconds(spec, plan.samples_per_s / cost, plan.core_speed, trainers) / passes
 
         usual = passes * variant.relative_passes
-        own = [Computer("", is_tab=False, state=ComputerState.READY, reason="", cores=own_cores)]
-        is_here = bool(own_cores and helpers) and seconds_on(helpers, usual) >= max(
-            seconds_on(own, usual), SHORT_JOB_SECONDS
-        )
-        helpers = own if is_here else helpers
+        is_here = False
+        if own and helpers and seconds_on(helpers, usual) >= max(seconds_on([own], usual), SHORT_JOB_SECONDS):
+            is_here, helpers = True, [own]
         seconds = partial(seconds_on, helpers)
         options = [most_passes * usual, *range(math.ceil(most_passes * usual) - 1, 0, -1)]
         chosen = next((each for each in options if seconds(each) <= limit), options[-1])

@@ -40,6 +40,7 @@ from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import JOB_FAULTS, ChosenJob, DroppedJobs, JobFinder
 from hydra_node.roles.trainer.session import StopReason, TrainingSession
 from hydra_node.runner import disk
+from hydra_node.system import filesystem
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.logs import bind_context
 from hydra_node.system.terminal import pluralize
@@ -259,6 +260,8 @@ class Trainer:
                             # The signed step goes into the journal, from which validators fetch and certify it.
                             await session.train()
                             await session.back_off_if_unpaid()
+            # Its room may be needed for another job, long before this one is settled.
+            await asyncio.to_thread(filesystem.discard, disk.cache_folder(self._options.folder, self._job_id))
             if self.has_moved_on:
                 # If a seat has come after all, the finder returns to this job. The node's duties claim earlier pay.
                 await self._monitor.retry(

@@ -422,7 +422,8 @@ def open_in_sandbox(
         folder = disk.cache_folder(training, job.job_id)
         inputs = disk.StoredInputs.of(spec, input_bytes(host.ipfs, spec))
         room = disk.room_for_cache(host.store, folder, trainer_disk_bytes(spec, inputs.nbytes), inputs)
-        cache = CacheGrant(folder, min(room, state_cache.MAX_BYTES))
+        # Two networks may give their jobs the same number.
+        cache = CacheGrant(folder / spec.digest().hex()[:32], min(room, state_cache.MAX_BYTES))
     return sandbox.open(host.ipfs, spec, worker, cache)
 
 

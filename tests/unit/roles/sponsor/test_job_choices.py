@@ -75,8 +75,14 @@ def test_the_time_follows_the_speeds_and_links_that_the_computers_have_measured(
 
 def test_the_organizers_computer_trains_alone_if_that_is_as_fast_and_the_job_is_not_short() -> None:
     def overnight(clips: int, speed: float):
-        return quick_and_overnight(speech_plan(clips), [replace(LAPTOP, speed=speed)] * 4, own_cores=4)[1]
+        return quick_and_overnight(speech_plan(clips), [replace(LAPTOP, speed=speed)] * 4, own=LAPTOP)[1]
 
     assert (overnight(2000, 2e9).is_here, overnight(2000, 2e9).computers) == (True, 1)
     assert (overnight(2000, 2e10).is_here, overnight(2000, 2e10).computers) == (False, 4)
     assert not overnight(32, 2e9).is_here
+
+
+def test_one_absurd_report_does_not_spoil_the_estimate() -> None:
+    plan, others = speech_plan(2000), [LAPTOP] * 3
+    absurd = replace(LAPTOP, speed=1e-310, uplink=1e-310)
+    assert quick_and_overnight(plan, [*others, absurd])[0].seconds < 1.2 * quick_and_overnight(plan, others)[0].seconds

@@ -27,6 +27,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.server import KuboRpcServer
+from hydra_node.models.options import DEFAULT_TRAINERS
 from hydra_node.models.recipe import MODEL_KEYWORDS
 from hydra_node.p2p.host import Host
 from hydra_node.roles.participant.datasets import current_dataset, reachable_chain
@@ -86,7 +87,8 @@ def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
     require_type("request", request, JobRequest)
     extras.require(extras.Extra.SPONSOR)
     trainers = sorted({session.address_of(each) for each in request.trainers})
-    _check_trainers(len(trainers), request.training.planned_trainers)
+    is_hosted = bool(trainers) and session.host_key is not None
+    _check_trainers(len(trainers), request.training.min_trainers or (1 if is_hosted else DEFAULT_TRAINERS))
 
     sources = {}
     if isinstance(request.model, str | Path):  # the data of a module are its finished samples

@@ -9,6 +9,7 @@ from hydra_node.roles.participant.computers import Computer
 from hydra_node.roles.sponsor.jobs.planning.crowd import CROWD_SEATS, Crowd, LinkKind
 
 _NEAR_SECONDS = 0.015  # the longest round trip of a computer that is in the host's building
+_MAX_RATIO = 100  # between the speeds of two cores
 _WAITING = 0.35  # of the computation, that sixteen trainers lose to uneven shares and stragglers in `benchmarks.crowd`
 
 
@@ -24,7 +25,8 @@ def job_seconds(spec: TrainingSpec, samples_per_s: float, core_speed: float, com
     """
 
     def relative_speed(computer: Computer) -> float:
-        return computer.speed / core_speed if computer.speed and core_speed else 1.0
+        ratio = computer.speed / core_speed if computer.speed and core_speed else 1.0
+        return min(max(ratio, 1 / _MAX_RATIO), _MAX_RATIO)
 
     laptops = [each for each in computers if not each.is_tab]
     laptops = sorted(laptops, key=lambda each: each.cores * relative_speed(each), reverse=True)[: spec.seats]
@@ -36,6 +38,7 @@ def job_seconds(spec: TrainingSpec, samples_per_s: float, core_speed: float, com
     busy_cores = sum(sorted(cores, reverse=True)[: spec.global_batch]) or 1  # a core takes whole samples
     speed = samples_per_s * busy_cores / trainers / (1 + _WAITING * math.log(trainers, CROWD_SEATS))
     links: LinkKind = "lan" if all(0 < each.round_trip < _NEAR_SECONDS for each in laptops) else "home"
-    uplink = min((each.uplink or spec.min_link_speed for each in laptops), default=0)
+    # One false report must not slow the estimate of all others. The job goes on without a link that is slower still.
+    uplink = max(spec.min_link_speed, min((each.uplink for each in laptops), default=0))
     crowd = Crowd("lan" if trainers == 1 else links, speed, smallest_share=0, uplink=uplink)
     return spec.steps * crowd.step_seconds(spec, trainers)
