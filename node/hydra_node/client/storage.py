@@ -10,7 +10,6 @@ from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import InvalidCidError
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo import bridge
 from hydra_node.session.node import WalletNode
 from hydra_node.session.own_host import HOST_FOLDER
 from hydra_node.session.session import Session
@@ -79,6 +78,7 @@ class Storage:
         Raises:
             HydraError: No daemon is set, the content is private or missing, or Kubo fails.
         """
+        from hydra_node.ipfs.kubo import bridge
         from hydra_node.roles.participant import kubo
 
         path = Path(content).expanduser()
@@ -105,6 +105,7 @@ class Storage:
         Raises:
             HydraError: No daemon is set, or the content is not found.
         """
+        from hydra_node.ipfs.kubo import bridge
         from hydra_node.roles.participant import kubo
 
         root = self._resolve(cid)

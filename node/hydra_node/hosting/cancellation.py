@@ -11,15 +11,18 @@ jobs of removed members.
 import asyncio
 import logging
 from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING
 
 from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.errors import HydraError
 from hydra_node.hosting.members import MemberBook
+
+if TYPE_CHECKING:
+    from hydra_node.devnet.embedded.evm import EvmChain
 
 log = logging.getLogger(__name__)
 
@@ -50,7 +53,7 @@ def cancel_jobs(client: ChainClient, operator: Sender, numbers: Collection[int])
 
 
 async def enforce_removals(
-    chain: EvmChain, book: Callable[[], MemberBook], client: ChainClient, operator: Sender
+    chain: "EvmChain", book: Callable[[], MemberBook], client: ChainClient, operator: Sender
 ) -> None:
     """Keep canceling the jobs and campaigns of members that the host has removed, until this task is canceled.
 

@@ -34,7 +34,6 @@ from hydra_node.hosting.members import HostInvitation, HostService, MemberBook
 from hydra_node.hosting.operator_api import HostState
 from hydra_node.hosting.recovery.backups import restore_backup, write_backup
 from hydra_node.hosting.recovery.chain_record import ChainRecord, Credits
-from hydra_node.hosting.recovery.next_campaigns import continue_collections
 from hydra_node.hosting.recovery.replacement import ON_REQUEST, load_record, prepare_chain, refuse_newer
 from hydra_node.hosting.treasury import OPERATOR
 from hydra_node.hosting.upkeep import awaits_scores, erase_withdrawn, tidy_collections
@@ -567,6 +566,8 @@ class HostedNetwork:
             )
 
     def _continue_collections(self) -> None:
+        from hydra_node.hosting.recovery.next_campaigns import continue_collections  # imports the readers of tables
+
         if any(not each.state.is_closed for each in self._folder.collections.all()):
             for failure in continue_collections(self._session):
                 self._session.note(f"warning: {failure}")

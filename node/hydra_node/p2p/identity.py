@@ -12,7 +12,6 @@ from typing import NewType, Self
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
-from multiformats import multibase
 from nacl.exceptions import CryptoError
 from nacl.signing import VerifyKey
 
@@ -34,6 +33,8 @@ def peer_id_of(public_key: bytes) -> PeerId:
     """Return the peer ID of a raw 32-byte Ed25519 public key. Raises InvalidPeerIdError."""
     if len(public_key) != PUBLIC_KEY_SIZE:
         raise InvalidPeerIdError(f"public key has {len(public_key)} bytes", expected=f"{PUBLIC_KEY_SIZE} bytes")
+    from multiformats import multibase  # which most commands can do without
+
     return PeerId(multibase.encode(_PEER_ID_PREFIX + public_key, "base58btc")[1:])
 
 
@@ -43,6 +44,8 @@ def public_key_of(peer_id: str) -> bytes:
     expected = "an Ed25519 peer ID of the form 12D3KooW..."
     if not isinstance(peer_id, str) or not 0 < len(peer_id) <= _MAX_PEER_ID_TEXT:
         raise InvalidPeerIdError("invalid peer ID length", expected=expected)
+    from multiformats import multibase
+
     try:
         raw = multibase.decode("z" + peer_id)
     except (ValueError, KeyError) as error:

@@ -2,7 +2,7 @@
 
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import segno
 import typer
@@ -10,10 +10,10 @@ import typer
 from hydra_node.cli.console.options import NumberArgument
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
-from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
-from hydra_node.roles.sponsor.campaigns.review.display import escape_invisible
-from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState
+
+if TYPE_CHECKING:
+    from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 
 
 def create(
@@ -78,7 +78,7 @@ def invite(
         )
 
 
-def _show_invitation(output: Output, made: CampaignInvitation) -> None:
+def _show_invitation(output: Output, made: "CampaignInvitation") -> None:
     output.event("invitation", f"invitation {made.key} covers {made.max_items:,} items", **asdict(made))
     if made.link and not output.as_json:
         output.note(f"give this secret link to one contributor: {made.link}")
@@ -102,6 +102,9 @@ def review(
 
     Example: hydra-node campaign review 1 --sheet people.csv
     """
+    from hydra_node.roles.sponsor.campaigns.review.display import escape_invisible
+    from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState
+
     opened = client.campaign(number).review()
     if sheet:
         opened.write_sheet(sheet)

@@ -7,13 +7,8 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.chain.amounts import parse_max_fee
-from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.cli.console.output import Output
-from hydra_node.ipfs.kubo.client import check_api_address
-from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.host import parse_listen
 from hydra_node.session import config as settings
 from hydra_node.session.config import InvalidConfigError
 
@@ -25,15 +20,24 @@ def _check_file(path: str) -> None:
         raise InvalidConfigError(f"there is no file {path}", remedy="check the path")
 
 
-# What a setting's field cannot check, because it takes a file or a library that not every command should load.
-_CHECKS: Mapping[str, Callable[[str], object]] = {
-    "password_file": _check_file,
-    "deployment": lambda path: Deployment.load(Path(path)),
-    "bootstrap": lambda peers: [PeerAddress.parse(each) for each in peers.split()],
-    "listen": parse_listen,
-    "ipfs_api": check_api_address,
-    "max_fee": parse_max_fee,
-}
+def _check_value(name: str, value: str) -> None:
+    """Check what a setting's field cannot, because it takes a file or a library that not every command should load."""
+    from hydra_node.chain.amounts import parse_max_fee
+    from hydra_node.chain.deployment import Deployment
+    from hydra_node.ipfs.kubo.client import check_api_address
+    from hydra_node.p2p.address import PeerAddress
+    from hydra_node.p2p.host import parse_listen
+
+    checks: Mapping[str, Callable[[str], object]] = {
+        "password_file": _check_file,
+        "deployment": lambda path: Deployment.load(Path(path)),
+        "bootstrap": lambda peers: [PeerAddress.parse(each) for each in peers.split()],
+        "listen": parse_listen,
+        "ipfs_api": check_api_address,
+        "max_fee": parse_max_fee,
+    }
+    if name in checks:
+        checks[name](value)
 
 
 def show(output: Output) -> None:
@@ -62,8 +66,7 @@ def set_(name: NameArgument, value: Annotated[str, typer.Argument(help="New valu
     settings.parse_setting(name, value)
     if settings.SETTINGS[name].kind is Path or (name == "moderation" and Path(value).is_dir()):
         value = str(Path(value).expanduser().absolute())  # later commands may run in any directory
-    if name in _CHECKS:
-        _CHECKS[name](value)
+    _check_value(name, value)
     settings.update({name: value})
     output.event("set", f"{name} set to {value}", setting=name, variable=variable, value=value)
 

@@ -10,12 +10,10 @@ from hydra_node.chain.wallet.keystore import read_secret
 from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.options import COLUMN_MAPPING, FORMATS
 from hydra_node.cli.console.output import Output
-from hydra_node.client.campaigns import Campaign
 from hydra_node.client.client import Client
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from hydra_node.roles.contributor.status import SubmissionStatus
 
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file; or campaign:N.")]
 
@@ -37,6 +35,8 @@ def submit(
 
     Example: hydra-node data submit --campaign 1 --file my-digits.npz
     """
+    from hydra_node.client.campaigns import Campaign
+
     link = _read_link(invitation) if invitation else ""
     chosen = Campaign(client.session, campaign)  # a bad file is reported before the chain is asked
     submission = chosen.submit(file, columns=columns, invitation=link, wait=wait)
@@ -71,6 +71,8 @@ def status(client: Client, output: Output) -> None:
 
     Example: hydra-node data status --wallet me
     """
+    from hydra_node.roles.contributor.status import SubmissionStatus
+
     rows = [astuple(each) for each in client.submissions()]
     columns = [each.name for each in fields(SubmissionStatus)]
     output.table("submissions", columns, rows, "no submissions yet", client.session.reader.currency)

@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Annotated, NamedTuple, Self
+from typing import TYPE_CHECKING, Annotated, NamedTuple, Self
 
 import numpy as np
 from msgspec import Meta
@@ -20,9 +20,11 @@ from hydra_node.compute.data.feeds import Dimension, Feed, Name
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.exact.graph import MAX_NAME_LENGTH, Array, DType, TensorType
 from hydra_node.compute.exact.weights import Encoding
-from hydra_node.compute.optim.optimizers import Vector, unflatten
 from hydra_node.compute.spec import EngineSpec
 from hydra_node.system.schema import Document
+
+if TYPE_CHECKING:
+    from hydra_node.compute.optim.optimizers import Vector
 
 MANIFEST_FILE = "program.json"
 TRAINABLE_PREFIX = "trainable-"
@@ -255,7 +257,7 @@ class ProgramLayout(ABC):
     manifest: ProgramManifest
 
     @abstractmethod
-    def read_parameters(self) -> Vector:
+    def read_parameters(self) -> "Vector":
         """Read the initial trainable weights into a new flat vector. Raises HydraError."""
 
     @abstractmethod
@@ -270,11 +272,13 @@ class ProgramLayout(ABC):
         """Return the shape of each trainable parameter, in the order of the flat vector."""
         return {parameter.name: parameter.shape for parameter in self.manifest.parameters}
 
-    def unflatten(self, vector: Vector, prefix: str = "") -> dict[str, Vector]:
+    def unflatten(self, vector: "Vector", prefix: str = "") -> dict[str, "Vector"]:
         """Split a flat vector, such as the parameters or a gradient, into one shaped view for each trainable tensor.
 
         Each view's key is `prefix` followed by the tensor's name.
         """
+        from hydra_node.compute.optim.optimizers import unflatten  # imports Numba
+
         return unflatten(vector, self.shapes(), prefix)
 
     def buckets_of(self, samples: Samples) -> list[Bucket]:

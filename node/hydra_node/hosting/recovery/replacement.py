@@ -9,6 +9,7 @@ import contextlib
 import logging
 import sqlite3
 import time
+from typing import TYPE_CHECKING
 
 from eth_typing import Address
 from eth_utils.address import to_canonical_address
@@ -17,14 +18,15 @@ from msgspec.structs import replace
 from hydra_node.chain.contracts import releases
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.finality import HOSTED_CHAIN
-from hydra_node.devnet.embedded.evm import EvmChain, GenesisAccount
-from hydra_node.devnet.embedded.store import ChainDatabase
 from hydra_node.errors import HydraError, NewerFormatError
 from hydra_node.hosting import migration, treasury
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import MemberBook
 from hydra_node.hosting.recovery.chain_record import ChainRecord, Credits
 from hydra_node.system import database, filesystem, release
+
+if TYPE_CHECKING:
+    from hydra_node.devnet.embedded.evm import EvmChain, GenesisAccount
 
 JOB_COUNT_SLOT = 3
 """Where JobEscrow stores `jobCount`. The host sets it directly, so its contracts are the same as everywhere."""
@@ -86,15 +88,17 @@ def note_deployment(folder: HostFolder) -> ChainRecord:
     return record
 
 
-def genesis(folder: HostFolder, record: ChainRecord) -> dict[Address, GenesisAccount]:
+def genesis(folder: HostFolder, record: ChainRecord) -> dict[Address, "GenesisAccount"]:
     """Return the accounts with which the host's next chain begins. The treasury owns all ether."""
+    from hydra_node.devnet.embedded.evm import GenesisAccount  # py-evm takes a third of a second to import
+
     members = (to_canonical_address(each.account) for each in MemberBook.load(folder.members_file).members)
     accounts = dict.fromkeys(members, GenesisAccount(nonce=record.first_nonce)) if record.first_nonce else {}
     accounts[treasury.account_of(folder)] = GenesisAccount(treasury.TREASURY_WEI, record.first_nonce)
     return accounts
 
 
-def continue_numbers(chain: EvmChain, deployment: Deployment, record: ChainRecord) -> None:
+def continue_numbers(chain: "EvmChain", deployment: Deployment, record: ChainRecord) -> None:
     """Let the jobs on a chain that has just got its contracts be numbered above those of the host's former chains."""
     if record.jobs_before and not record.has_chain:
         chain.overwrite_storage(
@@ -117,6 +121,9 @@ def _find_fault(folder: HostFolder, record: ChainRecord) -> str:
 
 
 def _check_database(folder: HostFolder, deployment: Deployment, record: ChainRecord) -> str:
+    from hydra_node.devnet.embedded.evm import EvmChain
+    from hydra_node.devnet.embedded.store import ChainDatabase
+
     file = folder.chain_folder / "chain.sqlite"
     if not file.exists() or database.is_damaged(file):
         return "its database is damaged"

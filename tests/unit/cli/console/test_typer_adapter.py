@@ -102,6 +102,9 @@ SLOW_LIBRARIES = {"torch", "transformers", "sklearn", "web3"}
         ("balance", {"numpy", "aiohttp", "ipfshttpclient", "kademlia"}),
         ("job list", {"numpy", "aiohttp", "ipfshttpclient", "kademlia"}),
         ("job create", {"numba", "pyarrow"}),
+        ("config show", {"numpy", "eth_account", "aiohttp"}),
+        ("data list", {"pyarrow", "aiohttp", "ipfshttpclient"}),
+        ("campaign create", {"pyarrow", "aiohttp", "ipfshttpclient"}),
         ("stake-and-train", set()),
     ],
 )

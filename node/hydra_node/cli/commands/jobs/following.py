@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -11,7 +11,6 @@ from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.hosted_fields import simplify_if_hosted
 from hydra_node.cli.console.options import COLUMN_MAPPING, GroupByOption, NumberArgument
 from hydra_node.cli.console.output import Output
-from hydra_node.client.campaigns import Campaign
 from hydra_node.client.client import Client
 from hydra_node.client.jobs import Job
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
@@ -22,6 +21,9 @@ from hydra_node.roles.participant.listing import UNAVAILABLE, kind_of
 from hydra_node.roles.participant.status import CampaignStatus, JobStatus
 from hydra_node.roles.sponsor.jobs.stopped import stopped_by_own_host
 from hydra_node.session.session import Session
+
+if TYPE_CHECKING:
+    from hydra_node.client.campaigns import Campaign
 
 
 def wait(number: NumberArgument, client: Client) -> None:
@@ -58,7 +60,7 @@ def show(number: NumberArgument, client: Client, output: Output) -> None:
         _print_campaign(client.session, output, status)
 
 
-def _handle(client: Client, number: int) -> Job | Campaign:
+def _handle(client: Client, number: int) -> "Job | Campaign":
     if client.has_collection(number) or kind_of(client.session.reader, number) == Kind.CAMPAIGN:
         return client.campaign(number)
     return client.job(number)
