@@ -82,6 +82,7 @@ nav:
       - reference/endpoints.md
       - reference/rehearsal.md
       - reference/data-formats.md
+      - reference/limits.md
       - reference/models.md
       - reference/training.md
       - reference/arithmetic.md
