@@ -23,7 +23,7 @@ def plan_request(ipfs: IpfsClient, **fields) -> JobPlan:
 def store_and_check(ipfs: IpfsClient, draft: Draft, options: TrainingOptions) -> tuple[TrainingSpec, GradientCheck]:
     """Compile and store a draft. Unlike a plan, this measures nothing, and leaves the first gradient unknown."""
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
-        program, check = compile_draft(ipfs, draft, options, folder, lambda _: None)
+        program, check, _ = compile_draft(ipfs, draft, options, folder, lambda _: None)
         cid = ipfs.add(folder)
     parts = {"program": str(cid), "first_gradient": UNKNOWN_DIGEST, "audit_rate": DEFAULT_AUDIT_RATE}
     return TrainingSpec.make(**program.spec.to_dict(), **parts, provenance=draft.provenance), check

@@ -260,6 +260,9 @@ class Plan(Event, frozen=True, kw_only=True):
         larger_models: For speech, the larger models by name, smallest first, with their time relative to this one's.
         variants: For speech, the usual ways to train on the data, with their `model`, `is_quick` and `relative_cost`.
         predicted: The names of the columns that the model learns to predict.
+        is_estimate: Whether a dry run has looked only at a sample. The job then has another program, dataset and first
+            gradient than `spec`, and a baseline that is fitted on more rows. For w2v-BERT, the `distance` of
+            `gradient_check` is then None.
         appendix: Lines on everything else that the plan has decided or estimated, such as traffic and audits.
         rate_wei: The pay for each sample that validators certify.
         cost_wei: What the sponsor spends if the job completes, with all fees.
@@ -284,6 +287,7 @@ class Plan(Event, frozen=True, kw_only=True):
     larger_models: dict[str, float] = {}
     variants: list[dict[str, Any]] = []
     predicted: tuple[str, ...] = ()
+    is_estimate: bool = False
     appendix: str = ""
     rate_wei: int | None = None
     cost_wei: int | None = None

@@ -251,7 +251,7 @@ class Client:
         """Prepare and check a training job without opening it, and return its estimated time and cost.
 
         Nothing is spent or published. This needs no wallet, and only the cost needs a network. With `local`, the plan
-        is for `train_locally`.
+        is for `train_locally`. It may rest on a sample of the rows; see `Plan.is_estimate`.
 
         Raises:
             UnsupportedOperatorError: The model or the loss uses an unsupported operator, or branches on a value.

@@ -13,6 +13,7 @@ import math
 import warnings
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -43,6 +44,7 @@ from hydra_node.models.tables import trees
 FOLDS = 10
 ENOUGH_SCORED_ROWS = 1000
 """The number of cross-validated rows after which the remaining folds are skipped."""
+_ESTIMATED_ROWS = 100  # the same for a dry run
 
 # These limits keep a fit to seconds. They count work instead of time, so that equal requests give equal baselines.
 _MAX_ROWS = 200_000
@@ -111,6 +113,8 @@ def fit_baseline(data: sharded.DatasetReader, drafted: Draft, recipe: KnownRecip
     if split is None or not len(split.validation) or metric not in (Metric.ACCURACY, Metric.RMSE):
         return None
     [label] = with_role(recipe.columns, "label")
+    if drafted.estimate:
+        split = replace(split, training=np.intersect1d(split.training, list(drafted.sample_rows)))
     # One thread, or the rounding of sums would depend on the number of cores. The limits on iterations bound the time.
     with threadpool_limits(1), warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
         candidates = list(_find_candidates(data, split, recipe, drafted.embeddings))
@@ -120,11 +124,15 @@ def fit_baseline(data: sharded.DatasetReader, drafted: Draft, recipe: KnownRecip
             predictions = predict_with_network(module, recipe, data.read(split.validation))
             untrained = dict(zip(split.validation.tolist(), predictions, strict=True))
             module.train()
-        return choose_baseline(candidates, split, label, untrained)
+        return choose_baseline(candidates, split, label, untrained, _ESTIMATED_ROWS if drafted.estimate else None)
 
 
 def choose_baseline(
-    candidates: Sequence[Candidate], split: Split, label: Column, untrained: dict[int, Prediction] | None = None
+    candidates: Sequence[Candidate],
+    split: Split,
+    label: Column,
+    untrained: dict[int, Prediction] | None = None,
+    enough_rows: int | None = None,
 ) -> FittedBaseline | None:
     """Cross-validate the `candidates` on the same rows, and fit the best one on all of its rows.
 
@@ -134,12 +142,13 @@ def choose_baseline(
         label: The column to predict.
         untrained: The predictions of the job's model before training, by row. Default: those of the frozen embeddings,
             from which a pretrained classifier starts.
+        enough_rows: Replaces `ENOUGH_SCORED_ROWS`.
 
     Returns:
         None if no candidate can be fitted.
     """
     metric = Metric.RMSE if label.kind == "number" else Metric.ACCURACY
-    folds = _choose_folds(candidates, split)
+    folds = _choose_folds(candidates, split, enough_rows or ENOUGH_SCORED_ROWS)
     if not folds:
         return None
     by_method = {each.method: _cross_validate(each, folds, label) for each in candidates}
@@ -175,7 +184,7 @@ def choose_baseline(
     return FittedBaseline(summary, best.fit(best.features, best.labels), rows, held_out)
 
 
-def _choose_folds(candidates: Sequence[Candidate], split: Split) -> list[Indices]:
+def _choose_folds(candidates: Sequence[Candidate], split: Split, enough_rows: int) -> list[Indices]:
     """Return the rows of each fold that is worth scoring, the held-out rows first. Empty if those cannot be scored."""
     if not candidates:
         return []
@@ -190,7 +199,7 @@ def _choose_folds(candidates: Sequence[Candidate], split: Split) -> list[Indices
     for number in range(FOLDS - 1):
         # By key, so that the copies of a row are in one fold.
         fold = others[split.keys[others] % (FOLDS - 1) == number]
-        if len(fold) and sum(map(len, folds)) < ENOUGH_SCORED_ROWS:
+        if len(fold) and sum(map(len, folds)) < enough_rows:
             folds.append(fold)
     return folds
 

@@ -13,6 +13,8 @@ Before training:
    these choices for a job that browsers train.
 3. `memory_plan` fits the program into the trainers' memory, and `gradient_check` compares its gradient with PyTorch's.
 
+A dry run goes through the same steps with a sample of the rows; see `estimates`.
+
 After training, `saving` rebuilds the model as the program's `recipe` describes it, and `exported` adds the code that
 runs the model without Hydra.
 """

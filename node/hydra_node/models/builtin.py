@@ -28,8 +28,9 @@ from hydra_node.datasets.splitting import describe_split, split_dataset
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.draft import Draft, classification_loss, count_trainable
+from hydra_node.models.estimates import ROWS_PER_CLASS, RowSample, SampleCounts, job_schedule
 from hydra_node.models.exported.weights import CNN_CHANNELS, MAX_FEATURES, MLP_WIDTH, count_outputs, read_network
-from hydra_node.models.hyperparameters import FROM_SCRATCH, mlp_defaults, schedule, scored_rows, table_defaults
+from hydra_node.models.hyperparameters import FROM_SCRATCH, mlp_defaults, scored_rows, table_defaults
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import NetworkRecipe, SmallModel
 from hydra_node.models.sample_order import open_spool
@@ -40,6 +41,7 @@ _OUTPUT_SCALE = 0.1
 # Limits on the rows to which a table's encoding is fitted.
 _MAX_SAMPLED_ROWS = 20_000
 _MAX_SAMPLED_VALUES = 4_000_000
+_ESTIMATED_ROWS = 12_000
 
 
 def build(network: SmallModel, shape: tuple[int, ...], classes: int) -> nn.Module:
@@ -88,7 +90,13 @@ def network_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Te
 
 
 def draft(
-    ipfs: IpfsClient, network: SmallModel, data: sharded.DatasetReader, options: TrainingOptions, note: Note
+    ipfs: IpfsClient,
+    network: SmallModel,
+    data: sharded.DatasetReader,
+    options: TrainingOptions,
+    note: Note,
+    *,
+    is_estimate: bool = False,
 ) -> Draft:
     """Prepare a job that trains a built-in network: build the network, and store the data as normalized features.
 
@@ -98,6 +106,7 @@ def draft(
         data: The source dataset.
         options: The sponsor's choices.
         note: Receives messages for the sponsor about rows that are not used.
+        is_estimate: Whether a sample may stand for the rows of a large dataset.
 
     Raises:
         InvalidRequestError: The data or the options do not suit the network, or a feature is not finite.
@@ -123,10 +132,14 @@ def draft(
     scored = split.validation[: scored_rows(options, defaults)]
     for line in describe_split(split, len(scored)):
         note(line)
+    limit = max(min(_ESTIMATED_ROWS, _MAX_SAMPLED_VALUES // math.prod(shape)), ROWS_PER_CLASS * outputs)
+    chosen = RowSample.draw(split.training, scored, limit if is_estimate else None)
+    if chosen.is_partial:
+        note(chosen.describe())
     with open_spool() as spool:
-        for index, sample in _encode_rows(data, np.union1d(split.training, scored), shape):
+        for index, sample in _encode_rows(data, np.union1d(chosen.training, chosen.held_out), shape):
             spool.add(index, [sample])
-        ordered = spool.arrange(scored, options.seed)
+        ordered = spool.arrange(chosen.held_out, options.seed)
         lineage = data.lineage.for_samples()
         dataset = sharded.write(ipfs, columns, ordered.samples, license_name=data.license_name, lineage=lineage)
 
@@ -142,17 +155,20 @@ def draft(
         else:
             module = build(network, shape, outputs)
             recipe = NetworkRecipe(network, data.used_columns())
+    stored = SampleCounts(len(ordered.rows) - ordered.held_out, ordered.held_out)
+    job = chosen.extrapolate(stored)
     return Draft(
         module=module,
         loss=table_loss if is_table else network_loss,
         dataset=dataset,
         feeds=[Feed(name="input", dtype="float32", shape=shape), label_feed],
         defaults=defaults,
-        schedule=schedule(options, defaults, len(ordered.rows), ordered.held_out, count_trainable(module)),
+        schedule=job_schedule(options, defaults, job, stored, count_trainable(module)),
         provenance={"description": network.value, "dataset": str(data.cid), "data_terms": data.lineage.terms},
         recipe=recipe,
-        split=dataclasses.replace(split, validation=scored),
+        split=dataclasses.replace(split, training=chosen.training, validation=chosen.held_out),
         sample_rows=ordered.rows,
+        estimate=job if chosen.is_partial else None,
     )
 
 

@@ -29,12 +29,13 @@ from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models import buckets, builtin, phones
+from hydra_node.models import buckets, builtin, estimates, phones
 from hydra_node.models.draft import Draft, explain_unsupported_model
 from hydra_node.models.gradient_check import GradientCheck, affordable_tokens, check_gradient
 from hydra_node.models.memory_plan import Budget, MemoryPlan, candidate_plans, first_fitting_plan
 from hydra_node.models.options import Note, TrainingOptions
 from hydra_node.models.recipe import RECIPE_FILE, SmallModel, Task
+from hydra_node.system.allocator import keep_existing_objects
 
 
 class TracedProgram(NamedTuple):
@@ -86,6 +87,20 @@ class TracedProgram(NamedTuple):
             targets_per_sample=targets_per_sample,
             lengths=lengths,
         )
+
+
+class CompiledDraft(NamedTuple):
+    """The result of `compile_draft`.
+
+    Attributes:
+        program: The program, with the draft's schedule.
+        check: The result of the comparison with PyTorch.
+        slowdown: How many times as long the program takes as the job's own, since an estimate traces fewer shapes.
+    """
+
+    program: Program
+    check: GradientCheck
+    slowdown: float
 
 
 def trace(module: nn.Module, loss: tracing.Loss, feeds: Sequence[Feed], buckets: Sequence[Bucket]) -> TracedProgram:
@@ -144,6 +159,7 @@ def draft_model(
     *,
     is_default: bool = False,
     pseudonyms: Pseudonyms | None = None,
+    is_estimate: bool = False,
 ) -> Draft:
     """Build or load a model, infer its task and hyperparameters, and store the preprocessed training data.
 
@@ -155,6 +171,7 @@ def draft_model(
         note: Receives messages for the sponsor about progress, decisions and changes to the data.
         is_default: Whether Hydra has chosen the model, so that the job may export the baseline in its place.
         pseudonyms: Knows the names of the dataset's speakers, which decide whom to hold out.
+        is_estimate: Whether the draft is for a dry run, which takes the shortcuts of `estimates`.
 
     Returns:
         The input of `compile_draft`.
@@ -168,14 +185,17 @@ def draft_model(
         note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
     if model in tuple(SmallModel):
         options.reject_changed(f"--model {model}", "target_language", "quick")
-        return builtin.draft(ipfs, SmallModel(model), data, options, note)
+        return builtin.draft(ipfs, SmallModel(model), data, options, note, is_estimate=is_estimate)
     from hydra_node.models.huggingface import base_model, finetuning  # importing transformers takes seconds
     from hydra_node.models.speech import ctc_job
 
+    keep_existing_objects()
     located = base_model.locate(model, note, allow_untrained=True)
     if ctc_job.is_encoder(located[0]) and (options.task or finetuning.infer_task(data.columns)) is Task.TRANSCRIPTION:
-        return ctc_job.draft(ipfs, located, data, options, note, pseudonyms=pseudonyms)
-    return finetuning.draft(ipfs, located, data, options, note, is_default=is_default, pseudonyms=pseudonyms)
+        return ctc_job.draft(ipfs, located, data, options, note, pseudonyms=pseudonyms, is_estimate=is_estimate)
+    return finetuning.draft(
+        ipfs, located, data, options, note, is_default=is_default, pseudonyms=pseudonyms, is_estimate=is_estimate
+    )
 
 
 def compile_draft(
@@ -186,7 +206,7 @@ def compile_draft(
     note: Note,
     *,
     ceiling_bytes: float = math.inf,
-) -> tuple[Program, GradientCheck]:
+) -> CompiledDraft:
     """Trace a draft into a program that fits the trainers' memory, and compare its gradient with PyTorch's.
 
     Args:
@@ -196,9 +216,6 @@ def compile_draft(
         folder: An empty folder for the program's files. The program reads its weights from there.
         note: Receives what is done to fit the memory.
         ceiling_bytes: The memory of the smallest machine that a validator may have. It limits `options.memory`.
-
-    Returns:
-        The program, with the draft's schedule, and the result of the comparison.
 
     Raises:
         UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
@@ -211,7 +228,9 @@ def compile_draft(
     if drafted.lengths and not options.browsers:
         # Shapes that only a few trainers can fill would be mostly padding once all seats are taken.
         share = min(share, drafted.schedule["global_batch"] / 2, drafted.defaults.batch / 2)
-    shapes = drafted.buckets or _choose_buckets(drafted, options, share)
+    shapes = planned = drafted.buckets or _choose_buckets(drafted, options, share)
+    if drafted.estimate and drafted.is_proven and drafted.lengths:
+        shapes = estimates.representative_buckets(planned, drafted.lengths)
     with explain_unsupported_model(drafted):
         traced = trace(drafted.module, drafted.loss, drafted.feeds, shapes)
 
@@ -234,7 +253,8 @@ def compile_draft(
         _check_tab(program, note)
     train, _ = open_samples(ipfs, program).split(spec)
     with explain_unsupported_model(drafted):
-        return program, check_gradient(drafted, program, train)
+        check = check_gradient(drafted, program, train)
+    return CompiledDraft(program, check, estimates.relative_padding(shapes, planned, drafted.lengths))
 
 
 def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> list[Bucket]:

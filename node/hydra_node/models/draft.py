@@ -29,6 +29,7 @@ from hydra_node.datasets.splitting import Split
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.estimates import SampleCounts
 from hydra_node.models.hyperparameters import Defaults
 from hydra_node.models.options import ANOTHER_MODEL
 from hydra_node.models.recipe import Recipe, TransformersRecipe, Variant
@@ -84,6 +85,8 @@ class Draft:
         variants: For speech, this job and the other usual ways to train on its data.
         buckets: The shapes of the micro-batches, if the model needs particular ones.
         aimed_bytes: The memory within which the job's program should stay even on a large machine.
+        estimate: If the draft is only an estimate, the numbers of samples in the job itself. See `estimates`.
+        is_proven: Whether Hydra's own tests compare the traced gradient of this architecture with PyTorch's.
     """
 
     module: nn.Module
@@ -104,6 +107,8 @@ class Draft:
     variants: Sequence[Variant] = ()
     buckets: Sequence[Bucket] = ()
     aimed_bytes: float = math.inf
+    estimate: SampleCounts | None = None
+    is_proven: bool = False
 
 
 @contextlib.contextmanager

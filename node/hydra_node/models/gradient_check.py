@@ -51,14 +51,15 @@ class GradientCheck(NamedTuple):
 
     Attributes:
         distance: The L2 distance between the two gradients at the initial weights, relative to the norm of PyTorch's.
-            If that is large, it is instead the median of the distances for single micro-batches.
+            If that is large, it is instead the median of the distances for single micro-batches. It is None in the
+            estimate of a w2v-BERT job, which compares nothing.
         samples: The size of the compared batch.
         micro_batches: The number of micro-batches into which trainers divide that batch.
         frozen_batch_norms: The number of batch normalization layers. Training does not update their statistics.
         reads_padding: Whether the model's results depend on how far a sample is padded, in PyTorch too.
     """
 
-    distance: float
+    distance: float | None
     samples: int
     micro_batches: int
     frozen_batch_norms: int
@@ -67,7 +68,7 @@ class GradientCheck(NamedTuple):
     def warnings(self) -> list[Notice]:
         """Return warnings for the sponsor if rounding changes the gradient a lot, or if padding changes the outputs."""
         found = []
-        if self.distance > LARGE_DISTANCE:
+        if self.distance and self.distance > LARGE_DISTANCE:
             text = (
                 f"warning: rounding to 12 bits moves this model's first gradient by {self.distance:.0%}, so it may "
                 "learn less than in float32; try a short job first, or choose another model"
@@ -100,7 +101,10 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
     """
     batch_norms = check_frozen_statistics(drafted.module, [pair.gradient for pair in program.graphs.values()])
     profiler.check_memory(program.spec, None, VECTORS, profiler.working_bytes(program))
-    if isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.ctc:
+    is_ctc = isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.ctc
+    if is_ctc and drafted.estimate:
+        return GradientCheck(None, 0, 0, batch_norms, False)  # which would take a third of the estimate's time
+    if is_ctc or (drafted.estimate and drafted.is_proven):
         return _measure_rounding(drafted, program, train)
     program, train = _affordable_part(drafted, program, train)
     samples = _choose_samples(program, train)
@@ -146,7 +150,7 @@ def _median_distance(
 
 
 def _measure_rounding(drafted: Draft, program: Program, train: SampleSource) -> GradientCheck:
-    """Compare the gradients of one short sample only, for a large model whose code is Hydra's own, and has tests."""
+    """Compare the gradients of one short sample only, for a model whose architecture Hydra's own tests compare."""
     sample = _by_length(train.draw_first(program.spec, min(len(train), ENOUGH_SAMPLES))).take(np.arange(1))
     [batch] = program.micro_batches(sample)
     uncached = replace(program, manifest=program.manifest.replace(cache_weights=False))  # torch holds the weights too

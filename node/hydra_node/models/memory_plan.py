@@ -101,7 +101,7 @@ def candidate_plans(
     # token. So the cache is given up before anything is recomputed, except for the longest samples if they are rare.
     recomputed: frozenset[int] = frozenset()
     yield make_plan(graphs, recomputed, caches=True)
-    if rare := _rare_buckets(sorted(graphs), lengths):
+    if rare := rare_buckets(sorted(graphs), lengths):
         lean = {each: recomputing(graphs[each]) for each in rare}
         yield make_plan({**graphs, **lean}, rare, caches=True)
     smallest = make_plan(graphs, recomputed)
@@ -116,7 +116,7 @@ def candidate_plans(
             yield plan
 
 
-def _rare_buckets(buckets: Sequence[int], lengths: Sequence[int]) -> frozenset[int]:
+def rare_buckets(buckets: Sequence[int], lengths: Sequence[int]) -> frozenset[int]:
     """Return the longest of some ascending `buckets`, as far as they hold at most RARE_SHARE of the samples' tokens."""
     allowed = RARE_SHARE * sum(lengths)
     beyond = {longer: sum(each for each in lengths if each > shorter) for shorter, longer in pairwise(buckets)}

@@ -4,7 +4,6 @@ Trainers and validators hold out the samples at certain positions, which follow 
 the samples of the held-out rows to those positions, so nobody else needs to know how `datasets.splitting` chose them.
 """
 
-import io
 import tempfile
 from array import array
 from collections.abc import Iterable, Iterator
@@ -84,13 +83,13 @@ def open_spool() -> Iterator[SampleSpool]:
 
 
 def _encode_array(values: ArrayLike) -> msgspec.msgpack.Ext:
-    encoded = io.BytesIO()
-    np.save(encoded, values, allow_pickle=False)
-    return msgspec.msgpack.Ext(0, encoded.getvalue())
+    values = np.asarray(values)
+    return msgspec.msgpack.Ext(0, msgspec.msgpack.encode((values.dtype.str, values.shape, values.tobytes())))
 
 
 def _decode_array(_code: int, data: memoryview) -> object:
-    return np.load(io.BytesIO(data), allow_pickle=False)
+    dtype, shape, content = msgspec.msgpack.decode(data)
+    return np.frombuffer(content, dtype).reshape(shape)
 
 
 def _swap_into(is_held_out: NDArray[np.bool_], positions: Indices) -> Indices:

@@ -45,13 +45,25 @@ def infrequent_garbage_collection() -> Iterator[None]:
     Such work creates many lasting objects. At the usual rate, Python scans all of torch and transformers again and
     again, for a sixth of the time.
     """
-    usual = gc.get_threshold()
+    usual, was_frozen = gc.get_threshold(), gc.get_freeze_count()
     gc.set_threshold(_RARE_COLLECTION_OBJECTS)
     try:
         yield
     finally:
         if usual[0] != _RARE_COLLECTION_OBJECTS:  # or the context of another thread restores it
             gc.set_threshold(*usual)
+            if not was_frozen:  # as a program's first imports are, for good
+                gc.unfreeze()
+
+
+def keep_existing_objects() -> None:
+    """Exempt all existing objects from garbage collection until the enclosing `infrequent_garbage_collection` ends.
+
+    Call this after importing a large library, which each `release_freed_memory` would otherwise scan. Outside such a
+    block it does nothing.
+    """
+    if gc.get_threshold()[0] == _RARE_COLLECTION_OBJECTS:
+        gc.freeze()
 
 
 @contextlib.contextmanager

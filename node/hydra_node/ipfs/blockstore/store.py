@@ -54,12 +54,16 @@ class BlockStore:
     Args:
         directory: Root of the store, created if missing.
         read_quota: Returns the current `quota`. It is called before each write.
+        is_temporary: Whether the store is deleted after a crash, so that writes need not wait for the disk.
 
     Raises:
         StorageError: The directory cannot be created.
     """
 
-    def __init__(self, directory: Path, read_quota: Callable[[], int | None] = lambda: None) -> None:
+    def __init__(
+        self, directory: Path, read_quota: Callable[[], int | None] = lambda: None, *, is_temporary: bool = False
+    ) -> None:
+        self._is_temporary = is_temporary
         self.directory = Path(directory)
         self.read_quota = read_quota
         self._blocks = self.directory / "blocks"
@@ -97,13 +101,19 @@ class BlockStore:
         staged = {path: self._tmp / secrets.token_hex(8) for path in files}
         try:
             with ThreadPoolExecutor(_WRITERS, "sync") as writers:  # disks merge concurrent syncs
-                for_each = writers.map if len(files) > 1 else map  # threads cost more than one block's write
-                list(for_each(_write_durably, staged.values(), files.values()))
+                # Threads cost more than one block's write.
+                for_each = writers.map if len(files) > 1 and not self._is_temporary else map
+                list(
+                    for_each(
+                        Path.write_bytes if self._is_temporary else _write_durably, staged.values(), files.values()
+                    )
+                )
                 with self._locked():
                     self._check_quota(files)
                     for path, temporary in staged.items():
                         _install(temporary, path, files[path])
-                list(for_each(filesystem.sync_directory, {self._blocks, *(path.parent for path in files)}))
+                if not self._is_temporary:
+                    list(for_each(filesystem.sync_directory, {self._blocks, *(path.parent for path in files)}))
         finally:
             for temporary in staged.values():
                 filesystem.discard(temporary)

@@ -58,6 +58,7 @@ def draft(
     *,
     is_default: bool = False,
     pseudonyms: Pseudonyms | None = None,
+    is_estimate: bool = False,
 ) -> Draft:
     """Prepare a job on a transformers model: load the model for its task, and preprocess and store the rows it needs.
 
@@ -72,6 +73,7 @@ def draft(
         is_default: Whether Hydra has chosen the model. A classifier that cannot read the texts' script is then no
             error, because the job can export character n-grams instead.
         pseudonyms: Knows the names of the dataset's speakers, which decide whom to hold out.
+        is_estimate: Whether a sample may stand for the rows, and the output layer need not be fitted.
 
     Raises:
         InvalidRequestError: The data does not suit the task, or a row is invalid.
@@ -97,7 +99,14 @@ def draft(
     preprocessor = preprocessor_of(task)(model, folder, data.columns, options, note)
     has_fallback = is_default and task in (Task.TEXT_CLASSIFICATION, Task.REGRESSION)
     samples = store_rows(
-        ipfs, data, preprocessor, task, defaults, pseudonyms=pseudonyms, may_be_unreadable=has_fallback
+        ipfs,
+        data,
+        preprocessor,
+        task,
+        defaults,
+        pseudonyms=pseudonyms,
+        may_be_unreadable=has_fallback,
+        is_estimate=is_estimate,
     )
 
     # Keep what an export needs, check that it loads, and then add the adapters.
@@ -122,6 +131,7 @@ def draft(
     drafted = replace(
         samples.draft(module, recipe, origin, description),
         files=files,
+        is_proven=is_default,
         variants=compare_sizes(model.config) if task is Task.TRANSCRIPTION else (),
     )
     if from_scratch or task.generates:

@@ -12,13 +12,14 @@ from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.datasets import sharded
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
-from hydra_node.datasets.columns import Row
+from hydra_node.datasets.columns import Row, with_role
 from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.datasets.splitting import Split, describe_split, split_dataset
 from hydra_node.errors import HydraError
 from hydra_node.events import with_progress
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.draft import Draft, count_trainable, store_samples
+from hydra_node.models.estimates import ROWS_PER_CLASS, RowSample, SampleCounts, job_schedule
 from hydra_node.models.exported import data_terms
 from hydra_node.models.huggingface.readability import ReadabilityCheck
 from hydra_node.models.huggingface.tasks import target_slots
@@ -26,7 +27,6 @@ from hydra_node.models.huggingface.tasks.preprocessor import Preprocessor, Unusa
 from hydra_node.models.hyperparameters import (
     Defaults,
     rows_needed,
-    schedule,
     scored_rows,
 )
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
@@ -51,6 +51,7 @@ class StoredSamples:
         held_out: The number of validation samples.
         options: The sponsor's choices, with the epochs that apply to these samples.
         defaults: The hyperparameters for which the rows were chosen.
+        estimate: If the samples are only for an estimate, the numbers of those that the job itself would have.
     """
 
     source: DatasetReader
@@ -63,18 +64,22 @@ class StoredSamples:
     held_out: int
     options: TrainingOptions
     defaults: Defaults
+    estimate: SampleCounts | None
 
     def draft(self, module: nn.Module, recipe: TransformersRecipe, origin: Mapping[str, str], summary: str) -> Draft:
         """Return the job that trains `module` on these samples. `origin` and `summary` enter its provenance."""
         preprocessor = self.preprocessor
         terms = data_terms.inherit(preprocessor.folder, self.source.lineage.terms, preprocessor.note)
+        stored = SampleCounts(len(self.stored) - self.held_out, self.held_out)
         return Draft(
             module=module,
             loss=preprocessor.loss,
             dataset=self.stored.cid,
             feeds=self.feeds,
             defaults=self.defaults,
-            schedule=schedule(self.options, self.defaults, len(self.stored), self.held_out, count_trainable(module)),
+            schedule=job_schedule(
+                self.options, self.defaults, self.estimate or stored, stored, count_trainable(module)
+            ),
             provenance={**origin, "description": summary, "dataset": str(self.source.cid), "data_terms": terms},
             recipe=recipe,
             lengths=self.lengths,
@@ -82,6 +87,7 @@ class StoredSamples:
             targets_per_sample=round(preprocessor.targets / len(self.stored), 2) or 1.0,
             split=self.split,
             sample_rows=self.rows,
+            estimate=self.estimate,
         )
 
 
@@ -94,6 +100,7 @@ def store_rows(
     *,
     pseudonyms: Pseudonyms | None,
     may_be_unreadable: bool = False,
+    is_estimate: bool = False,
 ) -> StoredSamples:
     """Hold out some rows of `data`, and turn those and as many others as the job will read into samples.
 
@@ -105,6 +112,7 @@ def store_rows(
         defaults: The job's default hyperparameters.
         pseudonyms: Knows the names of the dataset's speakers, which decide whom to hold out.
         may_be_unreadable: Whether texts that the tokenizer cannot read are only a warning.
+        is_estimate: Whether to encode only a sample of the rows.
 
     Raises:
         InvalidRequestError: The data does not suit the task, or a row is invalid.
@@ -119,17 +127,24 @@ def store_rows(
         preprocessor.adapt(data, training)
     with pretrained.translate_library_errors(f"load the tokenizer or image processor in {preprocessor.folder}"):
         feeds = preprocessor.prepare()
-    encoded = _encode_rows(preprocessor, data, np.union1d(training, scored), may_be_unreadable=may_be_unreadable)
+    classes = sum(len(each.names) for each in with_role(data.columns, "label"))
+    limit = max(preprocessor.ESTIMATED_ROWS, ROWS_PER_CLASS * classes)
+    chosen = RowSample.draw(training, scored, limit if is_estimate else None)
+    if chosen.is_partial:
+        note(chosen.describe())
+    rows = np.union1d(chosen.training, chosen.held_out)
+    encoded = _encode_rows(preprocessor, data, rows, may_be_unreadable=may_be_unreadable)
     with open_spool() as spool:
         sizes = Counter[tuple[int, int]]()
         for index, samples in encoded:
             spool.add(index, samples)
             sizes.update(map(target_slots.measure, samples) if task.generates else ())
-        ordered = spool.arrange(scored, options.seed)
+        ordered = spool.arrange(chosen.held_out, options.seed)
         fitted = preprocessor.fit_slots(ordered.samples, sizes)
         dataset, lengths = store_samples(ipfs, feeds, fitted, data.license_name, data.lineage.for_samples())
     if len(training) < len(split.training) and options.epochs:
         options = replace(options, epochs=1)  # of the rows that were kept
+    stored = SampleCounts(len(ordered.rows) - ordered.held_out, ordered.held_out)
     return StoredSamples(
         source=data,
         preprocessor=preprocessor,
@@ -141,6 +156,7 @@ def store_rows(
         held_out=ordered.held_out,
         options=options,
         defaults=defaults,
+        estimate=chosen.extrapolate(stored) if is_estimate else None,
     )
 
 

@@ -6,13 +6,15 @@ A random output layer takes most of a short job to learn, and meanwhile its grad
 
 import contextlib
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
 import torch
 from threadpoolctl import threadpool_limits
 from torch import Tensor
+from torch.nn import functional
+from torch.overrides import TorchFunctionMode
 from torch.utils.flop_counter import FlopCounterMode
 
 from hydra_node.compute.data.feeds import MAX_INT32, collate
@@ -22,8 +24,9 @@ from hydra_node.compute.fidelity import eager
 from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets import sharded
 from hydra_node.events import with_progress
-from hydra_node.models.buckets import MAX_TOKENS, MIN_LENGTH
+from hydra_node.models.buckets import MIN_LENGTH
 from hydra_node.models.draft import Draft, FrozenEmbeddings, count_trainable
+from hydra_node.models.estimates import ROWS_PER_CLASS
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.linear_probe import (
     FOLDS,
@@ -43,13 +46,28 @@ MAX_OPERATIONS = 10**13
 They take about a minute on a laptop, and determine how many samples are used. A limit in seconds would make the result
 vary between runs.
 """
+ESTIMATE_OPERATIONS = 2 * 10**11  # for a dry run, unless the classes need more samples
 MIN_SAMPLES_PER_CLASS = 2  # on average
 _SORTED_TEXTS = 512
+_TOKENS_AT_ONCE = 1024
 _PHOTOS_AT_ONCE = 4
+_HAS_ONEDNN = torch.backends.mkl.is_available() and torch.backends.mkldnn.is_available()  # type: ignore[no-untyped-call]
 
 
 class _CannotFitError(Exception):
     """The model or the data does not allow a fit. The job can still train from a random output layer."""
+
+
+class _OneDnnProducts(TorchFunctionMode):
+    """Runs linear layers in oneDNN. torch's default, MKL, takes twice as long on AMD's processors."""
+
+    def __torch_function__(
+        self, func: Any, types: object, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
+    ) -> Any:
+        if func is functional.linear and not kwargs and _HAS_ONEDNN and args[0].dim() > 1:
+            weight, *bias = (each.detach().float() for each in args[1:] if each is not None)
+            return functional.linear(args[0].float().to_mkldnn(), weight, *bias).to_dense()
+        return func(*args, **kwargs or {})
 
 
 class FrozenOutputs(NamedTuple):
@@ -91,8 +109,12 @@ def warm_start(
 
 def _fit(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *, keeps_head: bool) -> FrozenEmbeddings:
     samples = LazySamples(len(data), lambda rows: collate(drafted.feeds, MAX_INT32, data.columns, data.take(rows)))
-    training_rows, validation_rows = _choose_rows(drafted, len(data), _affordable(model, drafted, samples))
     classes = model.config.num_labels
+    operations = _mean_operations(model, drafted, samples)
+    affordable = int(MAX_OPERATIONS / operations)
+    if drafted.estimate:
+        affordable = min(affordable, max(int(ESTIMATE_OPERATIONS / operations), ROWS_PER_CLASS * max(FOLDS, classes)))
+    training_rows, validation_rows = _choose_rows(drafted, len(data), affordable)
     if len(training_rows) < max(FOLDS, MIN_SAMPLES_PER_CLASS * classes):
         raise _CannotFitError(f"{len(training_rows):,} samples are too few for {classes:,} classes")
 
@@ -102,8 +124,8 @@ def _fit(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *,
         raise _CannotFitError("the model's features are zero or not finite")
     layer = base_model.output_layer(model)
     with threadpool_limits(1):  # sums depend on the threads, and a local run resumes only with the same weights
-        baseline = fit_probe(train.embeddings, train.labels, classes)
-        if not keeps_head:
+        baseline = fit_probe(train.embeddings, train.labels, classes, is_rough=bool(drafted.estimate))
+        if not (keeps_head or drafted.estimate):
             scores = _best_scores(train, baseline)
             if classes > 1 and any(each.requires_grad for each in base_model.backbone_parameters(model)):
                 scores /= TEMPERATURE
@@ -123,7 +145,7 @@ def _run_frozen(model: Any, drafted: Draft, samples: SampleSource, rows: Indices
     outputs = []
     # Untrained LoRA adapters add exactly zero, but would take an eighth of the time.
     without_adapters = getattr(drafted.module, "disable_adapter", contextlib.nullcontext)
-    with without_adapters():
+    with without_adapters(), _OneDnnProducts():
         for places, batch in _batches(drafted, samples, rows):
             positions.extend(places)
             outputs.append(_forward(model, drafted, batch))
@@ -145,8 +167,8 @@ def _assign(layer: Any, fitted: LinearLayer) -> None:
         layer.bias.detach().copy_(torch.from_numpy(fitted.bias))
 
 
-def _affordable(model: Any, drafted: Draft, samples: SampleSource) -> int:
-    """Return how many samples of average length take MAX_OPERATIONS."""
+def _mean_operations(model: Any, drafted: Draft, samples: SampleSource) -> float:
+    """Return the floating-point operations of a forward pass on a sample of average length."""
     first = samples.take(np.zeros(1, np.int64))
     with FlopCounterMode(display=False) as counter:
         _forward(model, drafted, first)
@@ -154,7 +176,7 @@ def _affordable(model: Any, drafted: Draft, samples: SampleSource) -> int:
     if first.lengths is not None:
         mean_length = sum(drafted.lengths) / len(drafted.lengths)
         operations *= mean_length / max(MIN_LENGTH, int(first.lengths[0]))
-    return int(MAX_OPERATIONS / operations)
+    return operations
 
 
 def _choose_rows(drafted: Draft, size: int, affordable: int) -> tuple[Indices, Indices]:
@@ -175,7 +197,7 @@ def _batches(drafted: Draft, samples: SampleSource, rows: Indices) -> Iterator[t
         lengths = read.lengths_or_zeros()
         longest_first = np.argsort(-lengths, kind="stable")
         while len(longest_first):
-            count = math.ceil(MAX_TOKENS / max(1, lengths[longest_first[0]]))
+            count = math.ceil(_TOKENS_AT_ONCE / max(1, lengths[longest_first[0]]))
             places, longest_first = np.split(longest_first, [count])
             yield start + places, read.take(places)
 

@@ -76,6 +76,7 @@ def draft(
     note: Note,
     *,
     pseudonyms: Pseudonyms | None = None,
+    is_estimate: bool = False,
 ) -> Draft:
     """Prepare a speech job on a w2v-BERT model. `finetuning.draft` describes the arguments.
 
@@ -91,7 +92,9 @@ def draft(
     encoder = loading.load_encoder(folder)
     transcription = CtcTranscription(encoder, folder, data.columns, options, note)
     defaults = ctc_defaults(len(data), is_quick=options.quick)
-    samples = store_rows(ipfs, data, transcription, Task.TRANSCRIPTION, defaults, pseudonyms=pseudonyms)
+    samples = store_rows(
+        ipfs, data, transcription, Task.TRANSCRIPTION, defaults, pseudonyms=pseudonyms, is_estimate=is_estimate
+    )
 
     layers, layout = encoder.config.num_hidden_layers, transcription.layout
     rank = 0 if options.quick else options.lora or LORA_RANK
@@ -106,6 +109,7 @@ def draft(
         buckets=[Bucket(length=each, rows=1, cost=each + _CLIP_OVERHEAD_FRAMES) for each in transcription.label_slots],
         variants=_variants(layers, len(data), is_quick=options.quick),
         aimed_bytes=_AIMED_BYTES if options.memory <= DEFAULT_MEMORY else math.inf,
+        is_proven=True,
     )
 
 
@@ -156,6 +160,8 @@ class CtcTranscription(Preprocessor):
         label_slots: The most letters that a clip has, by the length to which it is padded. `fit_slots` sets them.
     """
 
+    ESTIMATED_ROWS = 48
+
     layout: CtcLayout
     label_slots: dict[int, int]
 
@@ -165,6 +171,7 @@ class CtcTranscription(Preprocessor):
         read = with_progress(data.read(np.sort(rows)), len(rows), "measuring the recordings", "clips")
         clips = [(len(required(row, self._recording)) / audio.SAMPLE_RATE, row[self._transcript] or "") for row in read]
         seconds, texts = zip(*clips, strict=True)
+        self._adapted_clips = len(rows)
         self._spelling = Spelling.of(texts)
         earlier = loading.earlier_settings(self.folder)
         known = earlier.letters if earlier else " "
@@ -211,7 +218,8 @@ class CtcTranscription(Preprocessor):
         yield {"input": levels, "frames": len(levels), "label": [self._numbers[each] for each in letters]}
 
     def fit_slots(self, samples: Iterator[Row], sizes: Counter[tuple[int, int]]) -> Iterator[Row]:
-        lengths = choose_lengths(Counter(length for length, _ in sizes.elements()))
+        weight = max(1, self._adapted_clips // sizes.total())  # in an estimate, each clip stands for several
+        lengths = choose_lengths(Counter(weight * [length for length, _ in sizes.elements()]))
         # A clip may go into any bucket that holds it.
         self.label_slots = {each: max(count for length, count in sizes if length <= each) for each in lengths}
         return samples

@@ -24,6 +24,8 @@ class ImageClassification(Preprocessor):
     traced graph normalizes those values, so the model receives the same input as from its processor.
     """
 
+    ESTIMATED_ROWS = 64
+
     def prepare(self) -> list[Feed]:
         """Load the image processor, measure how it resizes and normalizes photos, and describe a sample's fields."""
         [self._input] = self._select(("image",))

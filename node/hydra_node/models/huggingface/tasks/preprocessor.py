@@ -48,6 +48,8 @@ class Preprocessor(ABC):
 
     READS_PADDING: ClassVar[bool] = False
     """Whether the model's output depends on a sample's padding by design, so that samples must be computed singly."""
+    ESTIMATED_ROWS: ClassVar[int] = 1000
+    """How many rows a dry run encodes, which should take about half a second."""
 
     model: Any
     folder: Path

@@ -100,6 +100,7 @@ class Transcription(Preprocessor):
     """
 
     READS_PADDING = True
+    ESTIMATED_ROWS = 64
 
     def adapt(self, data: sharded.DatasetReader, rows: Indices) -> None:
         """Read the training clips, and choose Whisper's language token, vocabulary and decoding settings to suit them.

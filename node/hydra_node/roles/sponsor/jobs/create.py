@@ -117,7 +117,7 @@ def dry_run(session: Session, request: JobRequest) -> Plan:
     inputs = resolve_inputs(session, request)
     chain = reachable_chain(session)
     with temporary_store() as store:
-        planned = _plan(session, request, inputs, store, chain)
+        planned = _plan(session, request, inputs, store, chain, is_estimate=True)
     if chain is None:
         return plan_report.report_unpriced_plan(
             request, planned, session.report, "join a network for a price, or use --local for free"
@@ -140,10 +140,16 @@ def job_key(request: JobRequest, currency: Currency, sources: list[str]) -> str:
 
 
 def _plan(
-    session: Session, request: JobRequest, inputs: JobInputs, store: BlockStore, chain: ChainClient | None
+    session: Session,
+    request: JobRequest,
+    inputs: JobInputs,
+    store: BlockStore,
+    chain: ChainClient | None,
+    *,
+    is_estimate: bool = False,
 ) -> JobPlan:
     """Call `plan` with a network's limit on memory. Trainers are assumed to be in homes, but on a LAN for a devnet."""
-    make_plan = partial(plan, default_links="home")
+    make_plan = partial(plan, default_links="home", is_estimate=is_estimate)
     if chain is not None:
         make_plan = partial(make_plan, ceiling_bytes=chain.escrow.limits().max_memory_bytes or math.inf)
         if chain.deployment.chain_id == HOSTED_CHAIN:

@@ -185,7 +185,7 @@ def temporary_store() -> Iterator[BlockStore]:
     """Yield an empty IPFS block store that no peer can reach. It is deleted on exit, or after a crash."""
     scratch = Scratch.create()
     try:
-        yield BlockStore(scratch.folder)
+        yield BlockStore(scratch.folder, is_temporary=True)
     finally:
         scratch.delete()
 
@@ -203,7 +203,7 @@ async def open_store(session: Session, sources: Iterable[str], store: BlockStore
             host = await stack.enter_async_context(WalletNode(session).guest(chain))
             fetch = partial(_fetch_through, host, store)
         server = await stack.enter_async_context(KuboRpcServer(store, fetch))
-        yield stack.enter_context(IpfsClient(server.api))
+        yield stack.enter_context(IpfsClient(server.api, store=store))
 
 
 async def _fetch_through(host: Host, store: BlockStore, *cids: Cid) -> None:

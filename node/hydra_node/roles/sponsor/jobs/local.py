@@ -62,7 +62,9 @@ def plan_locally(session: Session, request: JobRequest) -> Plan:
 
         async def work(report: Listener) -> Plan:
             async with open_store(session, inputs.all_sources(), store) as ipfs:
-                planned = await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False)
+                planned = await asyncio.to_thread(
+                    plan, request, inputs, ipfs, report, publishes=False, is_estimate=True
+                )
                 return plan_report.report_local_plan(request, planned, report, _count_threads(session))
 
         return session.run(work)

@@ -36,13 +36,21 @@ from hydra_node.roles.sponsor.aligning import aligning_with
 from hydra_node.roles.sponsor.jobs.holdout_check import check_holdout
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.request import JobRequest
+from hydra_node.system.allocator import keep_existing_objects
 
 if TYPE_CHECKING:
     from hydra_node.models.draft import Draft
 
 
 def draft_request(
-    request: JobRequest, inputs: JobInputs, ipfs: IpfsClient, report: Listener, *, publishes: bool, is_hosted: bool
+    request: JobRequest,
+    inputs: JobInputs,
+    ipfs: IpfsClient,
+    report: Listener,
+    *,
+    publishes: bool,
+    is_hosted: bool,
+    is_estimate: bool = False,
 ) -> tuple[Draft, WrittenTexts]:
     """Read a request's data, check any test set against that, and load the model. See `plan` for the arguments."""
 
@@ -91,8 +99,11 @@ def draft_request(
     report(Busy("preparing the model and its samples"))
     from hydra_node.models import compiler  # imports torch
 
+    keep_existing_objects()
     is_default = request.model == AUTO_MODEL
-    draft = compiler.draft_model(ipfs, model_name, dataset, options, note, is_default=is_default, pseudonyms=names)
+    draft = compiler.draft_model(
+        ipfs, model_name, dataset, options, note, is_default=is_default, pseudonyms=names, is_estimate=is_estimate
+    )
     if publishes:
         warn_of_recordings(ipfs, dataset, report, is_hosted=is_hosted)
     return draft, written

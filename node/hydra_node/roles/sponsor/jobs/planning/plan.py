@@ -18,12 +18,13 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import first_gradient
 from hydra_node.compute.engine.program import Graphs, Program
 from hydra_node.compute.engine.shares import SampleCosts
-from hydra_node.compute.inputs import input_bytes, open_samples
+from hydra_node.compute.inputs import open_samples
 from hydra_node.compute.spec import MAX_SEATS, EngineSpec, TrainingSpec
 from hydra_node.datasets import sharded
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.evaluation.results import Validation
 from hydra_node.events import Busy, Listener, Planning
+from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.recipe import (
@@ -64,7 +65,8 @@ class JobPlan(NamedTuple):
         validation: The held-out rows, and the baseline with which the trained model will be compared on them.
         micro_batch: The most samples that a trainer computes at once.
         samples_per_s: The throughput of one core of this machine.
-        worst_step_seconds: The time that this core needs for the costliest step that the job allows.
+        worst_step_seconds: The time that this core needs for the costliest step that the job allows. It is 0 for a
+            local run, which no validator replays.
         input_bytes: The size of the traced model and the dataset.
         working_bytes: The memory that computing a gradient takes, beyond the weights and the optimizer's state.
         graphs: The traced graphs. While a plan holds them, opening the job's program parses nothing again.
@@ -73,6 +75,7 @@ class JobPlan(NamedTuple):
         tab_bytes: For speech, the memory that the job takes in a browser's tab, or infinity if no tab has enough.
         predicted: The names of the columns that the model learns to predict.
         core_speed: The multiply-adds per second of one core of this machine, as a `Computer` reports its own.
+        is_estimate: Whether the spec's program and dataset are those of a sample, so that the job cannot be opened.
     """
 
     spec: TrainingSpec
@@ -94,6 +97,7 @@ class JobPlan(NamedTuple):
     tab_bytes: float = 0
     predicted: tuple[str, ...] = ()
     core_speed: float = 0.0
+    is_estimate: bool = False
 
     @property
     def passes(self) -> float:
@@ -116,6 +120,7 @@ def plan(
     default_links: LinkKind = "lan",
     is_hosted: bool = False,
     ceiling_bytes: float = math.inf,
+    is_estimate: bool = False,
 ) -> JobPlan:
     """Turn a request into a program, samples and a spec, and measure what training takes. Blocking.
 
@@ -129,6 +134,7 @@ def plan(
         default_links: The trainers' network, unless the request states it.
         is_hosted: Whether the network admits only the members of a host.
         ceiling_bytes: The most memory that the network allows a job to need.
+        is_estimate: Whether the plan is only shown. It may then rest on a sample of the rows; see `models.estimates`.
 
     Raises:
         InvalidRequestError: The model, the data and the options do not fit together.
@@ -142,7 +148,9 @@ def plan(
     # 1. Load the model, turn the data into its samples, and choose the batch size, steps and learning rate.
     report(Busy("reading the data"))
     options = request.training
-    draft, written = draft_request(request, inputs, ipfs, report, publishes=publishes, is_hosted=is_hosted)
+    draft, written = draft_request(
+        request, inputs, ipfs, report, publishes=publishes, is_hosted=is_hosted, is_estimate=is_estimate
+    )
     from hydra_node.models import compiler  # only now, so that a mistake in the data does not wait for torch
 
     software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
@@ -152,13 +160,15 @@ def plan(
         # 2. Trace the model into a program, compare that with PyTorch, and store it. Fit the free baseline.
         report(Busy("preparing the model"))
         with preparing_validation(ipfs, request, draft) as finish_validation:
-            program, check = compiler.compile_draft(ipfs, draft, options, folder, note, ceiling_bytes=ceiling_bytes)
+            program, check, slowdown = compiler.compile_draft(
+                ipfs, draft, options, folder, note, ceiling_bytes=ceiling_bytes
+            )
             report(Busy("fitting the baseline, a simple model to compare with"))
             prepared = with_written_texts(ipfs, finish_validation(), draft, written, note)
         publish_validation(prepared, folder)  # in a local run too, whose checkpoints must be those of a paid job
         report(Busy("storing the model"))
-        program_cid = ipfs.add(folder)
-        variants, defaults = draft.variants, draft.defaults
+        program_cid = unixfs.import_tree(folder, lambda *_: None).cid if is_estimate else ipfs.add(folder)
+        variants, defaults, estimate = draft.variants, draft.defaults, draft.estimate
         speech = recognizers.kind_of(draft.recipe)
         del draft, finish_validation  # the weights are about to be loaded again, as a trainer would load them
         release_freed_memory()
@@ -171,7 +181,7 @@ def plan(
         model = profiler.build_model_within_memory(program, vectors=0)
         gradient_digest = first_gradient(model, train)
         report(Busy("timing the model on this computer"))
-        speed = profiler.measure_throughput(model, train)
+        speed = slowdown * profiler.measure_throughput(model, train)
 
         # 4. Fit the batch, the passes, the codec and the seats to a crowd of that speed.
         size = min(len(inputs.trainers) or CROWD_SEATS, MAX_SEATS) if publishes else 1
@@ -197,6 +207,9 @@ def plan(
             "audit_rate": DEFAULT_AUDIT_RATE if request.payment.audit_rate is None else request.payment.audit_rate,
         }
         spec = TrainingSpec.make(**chosen.to_dict() | parts)
+        training_samples, held_out = estimate or (len(samples) - len(validation), len(validation))
+        sample_bytes = sharded.open_dataset(ipfs, Cid.parse(spec.dataset)).nbytes
+        data_bytes = sample_bytes * (training_samples + held_out) // len(samples)
         return JobPlan(
             spec=spec,
             crowd=crowd,
@@ -204,12 +217,12 @@ def plan(
             trainers=inputs.trainers,
             is_hosted=is_hosted,
             check=check,
-            train=len(samples) - len(validation),
-            validation=msgspec.structs.replace(prepared, samples=len(validation)),
+            train=training_samples,
+            validation=msgspec.structs.replace(prepared, samples=held_out),
             micro_batch=program.manifest.micro_batch,
             samples_per_s=speed,
-            worst_step_seconds=profiler.worst_step_seconds(model, train),
-            input_bytes=input_bytes(ipfs, spec),
+            worst_step_seconds=profiler.worst_step_seconds(model, train) if publishes else 0,
+            input_bytes=data_bytes + sum(file.stat().st_size for file in folder.iterdir()),
             working_bytes=profiler.working_bytes(model.program),
             graphs=program.graphs,
             variants=variants,
@@ -217,6 +230,7 @@ def plan(
             tab_bytes=tab_bytes,
             predicted=_predicted_columns(ipfs, spec.provenance.dataset),
             core_speed=core_speed() if is_hosted else 0.0,
+            is_estimate=bool(estimate),
         )
 
 

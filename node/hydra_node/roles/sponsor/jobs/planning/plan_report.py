@@ -134,6 +134,7 @@ def _report_plan(
         },
         variants=msgspec.to_builtins(list(plan.variants)),
         predicted=plan.predicted,
+        is_estimate=plan.is_estimate,
         appendix=details,
         **figures,
     )
@@ -158,9 +159,22 @@ def _may_stop_early(request: JobRequest, plan: JobPlan) -> bool:
 def _describe_baseline(plan: JobPlan) -> str:
     validation = plan.validation
     if validation.baseline:
-        return describe_baseline(validation.baseline)
+        rows = validation.baseline.fitted_rows
+        is_sampled = plan.is_estimate and rows < plan.train
+        sample = f"; fitted on only {rows:,} rows, so the job's may well be better" if is_sampled else ""
+        return describe_baseline(validation.baseline) + sample
     name = f"the untrained {plan.free_model}" if plan.free_model else "the untrained model"
     return f"{name}, which is scored on the same rows" if validation.samples else "none: nothing is held out"
+
+
+def _describe_rounding(plan: JobPlan) -> str:
+    check = plan.check
+    if check.distance is None:
+        return "its effect on the gradient is measured before the job starts"
+    return (
+        f"moves the gradient {check.distance:.2%} from PyTorch's in float32 "
+        f"({check.samples} samples in {check.micro_batches} micro-batches)"
+    )
 
 
 def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> dict[str, str]:
@@ -179,9 +193,10 @@ def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> di
         f"{spec.optimizer.name} with learning rate {spec.optimizer.lr:g}",
         "baseline": _describe_baseline(plan),
         "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
-        "rounding": f"moves the gradient {check.distance:.2%} from PyTorch's in float32 "
-        f"({check.samples} samples in {check.micro_batches} micro-batches)",
+        "rounding": _describe_rounding(plan),
     }
+    if plan.is_estimate:
+        del lines["gradient"]
     if plan.worth < 1:
         lines["passes"] = (
             f"{epochs:.2g} in batches that a crowd can share, which by our estimate teach as much as "
