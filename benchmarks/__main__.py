@@ -54,6 +54,11 @@ class Benchmark:
 
 BENCHMARKS = (
     Benchmark("allreduce", "all-reduce time against Gloo, torchft and hivemind"),
+    Benchmark(
+        "breadth",
+        "the time and memory of each feature, with a usual input and one ten times as large",
+        reads=(data.SUPPORT_REQUESTS, data.PHOTOS, data.READ_SENTENCES),
+    ),
     Benchmark("recovery", "the pause after a trainer crashes, hangs or is cut off"),
     Benchmark("training", "one PyTorch loop under DDP, torchft, hivemind and Hydra"),
     Benchmark("audit_cost", "simulated work of validators, and what cheating earns"),

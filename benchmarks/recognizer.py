@@ -38,7 +38,7 @@ from hydra_node.models.recipe import SMALL_SPEECH_MODEL
 from hydra_node.system import allocator
 
 MODE = result.Mode.LOCAL
-UNITS = {"cpu_seconds": "s", "pass_cpu_seconds": "s", "peak_bytes": "B"}
+UNITS = {"cpu_seconds": "s", "seconds": "s", "pass_cpu_seconds": "s", "peak_bytes": "B"}
 
 
 class Contender(StrEnum):
