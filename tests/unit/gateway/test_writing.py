@@ -16,7 +16,7 @@ import pytest
 from harness.scripted_person import PageRefusedError, ScriptedPerson
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.collection import files, parts
-from hydra_node.collection.entries import Assessed, Decided, Decision, Drafted, ItemFindings, Terms
+from hydra_node.collection.entries import Assessed, Decided, Decision, Drafted, ItemFindings, Round, Terms
 from hydra_node.collection.folder import Collection, Collections
 from hydra_node.collection.texts import TextState
 from hydra_node.datasets import audio, items
@@ -26,6 +26,7 @@ from hydra_node.gateway.people.access import AccessApi, GroupCode, HostedPeople
 from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.server import Gateway
 from hydra_node.ipfs.ipld import unixfs
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.sponsor.campaigns import free_speech
 from hydra_node.roles.sponsor.campaigns.review import indexing
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
@@ -93,6 +94,17 @@ async def page(tmp_path, monkeypatch):
         people = {each.name: await stack.enter_async_context(ScriptedPerson.opening(each.link(url))) for each in joined}
         people["Stranger"] = ScriptedPerson(people["Ada"].http, url)
         yield Page(collections, collection, ledger, book, api, people, clock, shared)
+
+
+async def test_writers_see_the_instructions_unless_those_are_for_speakers(page):
+    terms = {"title": "x", "license": "x", "consent": "x", "price_wei": 1, "columns": page.collection.terms.columns}
+    policy = CampaignPolicy.from_fields(instructions="Mark high tones.", max_items=20, **terms).to_json().decode()
+    first = Round(campaign=1, network="x", sponsor="x", policy=policy, items_wanted=1, seconds=1)
+    page.collection.record(lambda _: [first])
+    add_archive(page.collection, 1)
+    assert (await page.ask("Ada", "next"))["instructions"] == ""
+    page.collection.close()
+    assert (await page.ask("Ada", "next"))["instructions"] == "Mark high tones."
 
 
 async def test_the_least_certain_come_first_and_two_people_get_different_parts(page):

@@ -55,7 +55,7 @@ function card({ clip, recording, start, sentence, draft, text, texts }, index) {
   const said = (who, words, choice = null) =>
     h("div", { class: "said" }, h("div", {}, h("span", { class: "quiet" }, bdi(who), ": "), bdi(words)), choice);
   const version = (each, place) => {
-    const choice = small(`use-${place}`, "Use this", () => settle(each.text), `Use the text of ${each.name}`);
+    const choice = small(`use-${place}`, "Use this", () => settle(each.text), `Use this: ${each.name}'s text`);
     return said(each.name || "Somebody", each.text || "(no words)", !text && choice);
   };
   const input = () => field.toggleAttribute("data-edited", true);
@@ -112,7 +112,7 @@ function draw(withCards) {
   update("texts-counts", [counts, drafted], () =>
     hasParts
       ? tileList(
-          tile("Checked", count(checked(counts)), `${count(counts.accepted)} of them are unchanged drafts`),
+          tile("Checked", count(checked(counts)), `unchanged drafts: ${count(counts.accepted)}`),
           tile("Waiting", count(counts.waiting), `${count(drafted)} with a draft`),
           tile("Texts differ", count(counts.disputed), "left out until you decide"),
         )

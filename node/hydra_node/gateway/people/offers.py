@@ -92,6 +92,11 @@ def first_prompts_cid(state: CollectionState) -> str:
     return posted.cid if posted else ""
 
 
+def first_instructions(state: CollectionState) -> str:
+    """Return the instructions with which a collection has begun, which may be ""."""
+    return _parse_policy(state.rounds[0].policy).instructions if state.rounds else ""
+
+
 @lru_cache(maxsize=64)
 def _parse_policy(text: str) -> CampaignPolicy:
     return msgspec.json.decode(text, type=CampaignPolicy)

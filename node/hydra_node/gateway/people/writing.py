@@ -28,12 +28,14 @@ from hydra_node.datasets import audio
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data.campaigns import MAX_WORKERS, CampaignNumber
 from hydra_node.gateway.people.access import person_of, reload_person
+from hydra_node.gateway.people.offers import first_instructions
 from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.roles.sponsor.campaigns.review import intake
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.recording import upload_of
 from hydra_node.roles.sponsor.campaigns.review.submissions import IN_DATASET
 from hydra_node.roles.sponsor.campaigns.review.votes import MAX_DAILY_CLIPS, MAX_DAILY_SKIPS
+from hydra_node.roles.sponsor.rounds import has_nothing_to_score
 from hydra_node.web.server import read_json
 
 SECOND_HEARING_EVERY = 5
@@ -137,6 +139,8 @@ class WritingApi:
                 "text": transcript.text or transcript.draft,
                 "is_draft": not transcript.text,
                 "letters": special_letters(collection),
+                # Where people also speak, the instructions are meant for the speakers.
+                "instructions": first_instructions(collection.state) if has_nothing_to_score(collection) else "",
             }
         return {}
 

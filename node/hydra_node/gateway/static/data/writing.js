@@ -68,7 +68,7 @@ async function answer(fields) {
   }
 }
 
-function editor(collection, { ticket, clip, text, is_draft: isDraft, letters }) {
+function editor(collection, { ticket, clip, text, is_draft: isDraft, letters, instructions }) {
   const { area, element } = transcriptField(text, letters);
   const play = playButton(parsePreviews([{ clip }])[0].clip, STATUS);
   const choice = (title, read, kind) => {
@@ -90,6 +90,7 @@ function editor(collection, { ticket, clip, text, is_draft: isDraft, letters }) 
   const origin = isDraft
     ? t("A model has guessed this. Mend its mistakes.")
     : t("Somebody has written this. Check it.");
-  const controls = [play, text && h("p", { class: "quiet" }, origin), element, hint, save];
+  const rules = instructions && h("p", { class: "cell", dir: "auto" }, instructions);
+  const controls = [rules, play, text && h("p", { class: "quiet" }, origin), element, hint, save];
   return h("div", { input: update, "hydra-heard": update }, controls, h("div", { class: "row" }, noWords, skip));
 }
