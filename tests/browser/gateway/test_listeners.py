@@ -62,8 +62,12 @@ def check_all(page: Page, verdicts: dict[str, str]) -> None:
     for _ in verdicts:
         sentence = hear_next_clip(page)
         assert "Adaeze" not in page.content()
+        if verdicts[sentence] == "Save my text":
+            page.get_by_role("button", name="Correct the text").tap()
+            expect(page.get_by_label("What is said")).to_have_value(sentence)
         check_layout(page, "listening")
         vote(page, verdicts[sentence])
+        page.get_by_label("What is said").wait_for(state="detached")  # it stays until the host has the text
     shows(page, "#listen-status", "No recording needs your ear")
 
 
@@ -102,12 +106,12 @@ def test_listeners_and_the_sponsor_decide_what_the_next_job_trains_on(tmp_path: 
             wrong, misread, right = record_all(speaker)
             shows(dashboard, "#review-body", "No. 1")
 
-            verdicts = {wrong: "The words differ", misread: "I cannot tell", right: "It is right"}
-            for name in ("Bola", "Chidi"):
+            verdicts = {wrong: "The words differ", misread: "I cannot tell"}
+            for name, approval in (("Bola", "It is right"), ("Chidi", "Save my text")):
                 with join_page(new_phone(browser), link, name) as listener:
                     host.network.confirm_people(name)
                     listener.reload()
-                    check_all(listener, verdicts)
+                    check_all(listener, verdicts | {right: approval})
                     assert listener.page_errors() == []
             host.network.confirm_people("Adaeze")
             speaker.reload()
