@@ -30,7 +30,7 @@ from harness.processes import receive
 from hydra_node.allreduce.tensor.codec import CODECS
 
 MODE = result.Mode.PAID
-CASES = ((2, 100), (4, 100), (8, 16))
+CASES = ((2, 100), (4, 4), (4, 100), (8, 16))
 ELEMENTS_PER_MB = 250_000
 OVERHEAD = "record overhead"
 WARM_UP = 3

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers.batches.rows import Batches, Located, Records, RowBatch
+from hydra_node.datasets.readers.batches.rows import MAX_BYTES, Batches, Located, Records, RowBatch
 from hydra_node.datasets.readers.parsing import archives, delimited, excel, headers, records
 from hydra_node.datasets.readers.parsing.files import File
 from hydra_node.datasets.readers.values import to_text
@@ -169,6 +169,7 @@ def arrow_batches(schema: Any, pieces: Iterable[Any], source_name: str) -> Batch
     changes |= {each.name: _without_nulls for each in schema if _is_list_of_objects(each.type)}
     start = 1
     for joined in _joined(schema, pieces):
+        joined.validate(full=True)  # Parquet's reader does not check that strings are UTF-8
         numbers = range(start, start + len(joined))
         batch = RowBatch.of_arrays(schema.names, joined.columns, f"{source_name}, row ", numbers)
         yield batch.replace({name: batch.columns[name].replace(change) for name, change in changes.items()})
@@ -185,7 +186,7 @@ def _joined(schema: Any, pieces: Iterable[Any]) -> Iterator[Any]:
     for piece in filter(len, pieces):
         pending.append(piece.cast(plain) if has_dictionaries else piece)
         size, count = size + pending[-1].nbytes, count + len(piece)
-        if size >= _BUFFER_BYTES or count >= _MAX_BATCH_ROWS:
+        if size >= MAX_BYTES or count >= _MAX_BATCH_ROWS:
             yield pa.concat_batches(pending)
             pending, size, count = [], 0, 0
     if pending:
@@ -237,7 +238,6 @@ def _within_limit(batches: Iterator[Any], limit: int) -> Iterator[Any]:
         limit -= batch.nbytes
         if limit < 0:
             raise ValueError(f"possible decompression bomb: it expands over {_MAX_PARQUET_RATIO} times; use JSON Lines")
-        batch.validate(full=True)  # Parquet's reader does not check that strings are UTF-8
         yield batch
 
 
