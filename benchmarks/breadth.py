@@ -2,7 +2,7 @@
 
     python -m benchmarks.breadth [CASE ...] [--list] [--sizes usual large] [--repeats 1] [--json OUT]
 
-A CASE may be a pattern, such as 'plan-*'. Without any, all cases run, which takes about an hour. Each runs in a new
+A CASE may be a pattern, such as 'plan-*'. Without any, all cases run, which takes hours. Each runs in a new
 process on one thread, with a usual input and with one ten times as large. The contender `baseline` is the obvious way
 without Hydra, where there is one. Models are downloaded and kernels compiled before anything is timed.
 
