@@ -159,6 +159,8 @@ def _subject(entry: Entry) -> Hashable:
         return type(entry), entry.upload
     if isinstance(entry, Archived | ArchiveRemoved):
         return type(entry), entry.key
-    if isinstance(entry, Drafted | Written):
-        return entry.clip, entry.author if isinstance(entry, Written) else None
+    if isinstance(entry, Drafted):  # each one counts, since a text that equals any draft is marked as accepted
+        return entry
+    if isinstance(entry, Written):
+        return entry.clip, entry.author
     return Round if isinstance(entry, Closed | NextRound) else type(entry)

@@ -19,6 +19,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from hydra_node.collection.entries import Archived, ArchiveRemoved, AuthorsIgnored, Drafted, TextEntry, Written
+from hydra_node.datasets.annotations import marks
 
 ORGANIZER = ""
 """The author of the organizer's own texts."""
@@ -162,6 +163,7 @@ def clean_text(typed: str) -> str:
 
 
 def _words(text: str) -> list[str]:
-    """Return a text's words without case and punctuation, since a full stop does not make a draft a person's text."""
-    letters = (each for each in text.casefold() if unicodedata.category(each)[0] != "P" or each in _LETTER_LIKE)
-    return "".join(letters).split()
+    """Return a text's words without case, punctuation and marks, none of which makes a draft a person's text."""
+    spoken = marks.blank(text).casefold()
+    letters = (each for each in spoken if unicodedata.category(each)[0] != "P" or each in _LETTER_LIKE)
+    return [word for word in "".join(letters).split() if any(map(str.isalnum, word))]

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Self
 
 from hydra_node.datasets import importing, sharded
-from hydra_node.datasets.audio import speaker_columns
+from hydra_node.datasets.audio import DRAFT_COLUMN, speaker_columns
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError
 from hydra_node.datasets.features import never_missing
@@ -103,13 +103,16 @@ class HoldoutRows:
             if column.kind == "category"
         }
         found = cls(table, trained, columns, [], [], Counter(), Counter())
+        drafts = _accepted_drafts(table)
         for index, (place, row) in enumerate(table.rows(columns)):
-            if only_rows and index not in only_rows:
+            if (only_rows and index not in only_rows) or place in drafts:
                 continue
             found.places.append(place)
             found.classes.extend(label.names[row[label.name]] for label in labels)
             found.keys[row_key(inputs, row)] += 1
             found.new_values.update(name for name, new in new_categories.items() if row[name] in new)
+        if drafts and not found.places:
+            raise InvalidDataError(f"{table.name} has only accepted drafts", remedy="test on texts that people wrote")
         if not found.places:
             raise InvalidDataError(f"{table.name} has no labeled rows", remedy="label them")
         for label in with_role(trained, "label"):
@@ -157,6 +160,8 @@ class HoldoutRows:
         `overlap` is the number of test rows that are also in the training data, from `count_in`.
         """
         found = []
+        if drafts := _accepted_drafts(self.table):
+            found.append(f"left out {len(drafts):,} test row(s) whose text is a model's draft that a person accepted")
         if overlap:
             share = f"{overlap:,} of the {len(self.places):,} test rows"
             found.append(
@@ -187,6 +192,14 @@ class HoldoutRows:
             )
         known = self.columns.get(name, Column(name, self.table.profiles[name].kind))
         return Column(known.name, "number" if known.kind == "number" and not known.date else "text", "unused")
+
+
+def _accepted_drafts(table: Table) -> set[str]:
+    """Return the places of the rows whose text a model has written, and which would flatter any model like it."""
+    if DRAFT_COLUMN not in table.profiles:
+        return set()
+    marks = table.rows({DRAFT_COLUMN: Column(DRAFT_COLUMN, "text", "unused")})
+    return {place for place, row in marks if row[DRAFT_COLUMN] == "yes"}
 
 
 def _inputs(columns: Sequence[Column]) -> list[Column]:

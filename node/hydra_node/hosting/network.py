@@ -495,10 +495,15 @@ class HostedNetwork:
         Raises:
             HydraError: There is no person with this name or number, or the user declines.
         """
+        from hydra_node.collection import parts  # imports the readers of tables
+
         with self._people() as book:
             person = book.named(name)
             self._session.confirm(f"Remove {person.name}, and discard their votes and texts?")
             book.set_state([person], PersonState.REMOVED)
+            removed = [each.account for each in book.everybody() if each.state is PersonState.REMOVED]
+        for collection in self._folder.collections.all():  # the page would do it too, but may be stopped
+            parts.ignore_authors(collection, removed)
         return person.name
 
     def share_model(self, job: int | None) -> None:

@@ -44,6 +44,27 @@ _BATCH = 32  # parts that are stored together
 _SHORTEST_SAMPLES = RATE // 10
 
 
+class _Recordings:
+    """Finds a collection's recordings by their sound, and keeps their names distinct, by which they are removed."""
+
+    def __init__(self, collection: Collection) -> None:
+        self._collection = collection
+        known = list(collection.state.texts.recordings.values())
+        self._first_entries = {_identity(each): each for each in known}
+        self._names = {each.name for each in known}
+
+    def entry_for(self, new: Archived) -> Archived:
+        """Return a recording's entry with the key and the name that it has in the collection, or is to have."""
+        if _identity(new) not in self._first_entries:
+            # Recorders number their files from 1 on each card.
+            names = itertools.chain([new.name], (f"({number})/{new.name}" for number in itertools.count(2)))
+            name = next(each for each in names if each not in self._names)
+            self._names.add(name)
+            self._first_entries[_identity(new)] = replace(new, key=parts.new_key(self._collection.state), name=name)
+        first = self._first_entries[_identity(new)]
+        return replace(new, key=first.key, name=first.name)
+
+
 def check_archive(paths: Sequence[Path], tiers: Sequence[str] = ()) -> None:
     """Raise InvalidDataError unless some files and folders may hold recordings for `add_recordings`."""
     plain = [each for each in paths if not (each.is_file() and format_of(each) in (*ARCHIVES, *TABLES))]
@@ -65,10 +86,10 @@ def add_recordings(collection: Collection, paths: Sequence[Path], tiers: Sequenc
         unpacked = [_unpacked(each, scratch) for each in paths]
         plain = [each for each in unpacked if not _add_table(collection, each, scratch, report)]
         sources = _find_sources(plain, tiers, report) if plain else []
-        failures = []
+        failures, recordings = [], _Recordings(collection)
         for number, source in enumerate(sources, 1):
             stage = f"cutting {source.name} ({number:,} of {len(sources):,})"
-            if error := _add_recording(collection, source, tiers, report, stage):
+            if error := _add_recording(collection, recordings, source, tiers, report, stage=stage):
                 failures.append(InvalidDataError(f"{source.name}: {error.what}", remedy=error.remedy))
                 report(Notice(f"warning: left out {failures[-1]}"))
     if failures and len(failures) == len(sources):
@@ -92,17 +113,22 @@ def _unpacked(path: Path, scratch: Path) -> Path:
 
 
 def _add_recording(
-    collection: Collection, source: RecordingSource, tiers: Sequence[str], report: Listener, stage: str
+    collection: Collection,
+    recordings: _Recordings,
+    source: RecordingSource,
+    tiers: Sequence[str],
+    report: Listener,
+    *,
+    stage: str,
 ) -> InvalidDataError | None:
     """Add those parts of a recording that the collection lacks. Return the error if none of it can be decoded."""
     document = read_form(source.original, tiers) if source.original else None
     name = PurePosixPath(Path(source.name).as_posix()).with_name(source.recording.name)
     with explain_read_errors(source.name):
-        new = Archived(
-            key=parts.new_key(collection.state), name=clean_text(str(name)), source=identify_recording(source.recording)
+        new = recordings.entry_for(
+            Archived(key=0, name=clean_text(str(name)), source=identify_recording(source.recording))
         )
-    recordings = list(collection.state.texts.recordings.values())
-    known = next((each for each in recordings if _identity(each) == _identity(new)), None)
+    known = collection.state.texts.recordings.get(new.key)
     if known and (known.is_whole or known.document != (document.text if document else "")):
         report(Note(f"the collection has {known.name} already; to cut it anew, first remove it"))
         return None
@@ -158,16 +184,17 @@ def _add_table(collection: Collection, path: Path, scratch: Path, report: Listen
     if not any(format_of(each) in TABLES for each in candidates):
         return False
     rows = _table_rows(path, filesystem.private_directory(scratch.resolve() / "table"), report)
-    recordings = {_identity(each): each for each in list(collection.state.texts.recordings.values())}
+    recordings = _Recordings(collection)
+    seconds = {key: each.seconds for key, each in list(collection.state.texts.recordings.items())}
     clips, has_rows = set(collection.state.texts.archive_clips()), False
     while batch := list(itertools.islice(rows, _BATCH)):
         cancellation_check.get()()
         has_rows = True
         entries: list[Archived | Drafted] = []
         for new, _, draft in (each for each in batch if each[0].parts[0].clip not in clips):
-            known = recordings.setdefault(_identity(new), replace(new, key=parts.new_key(collection.state)))
-            entries.append(replace(new, key=known.key, seconds=max(known.seconds, new.seconds)))
-            recordings[_identity(new)] = replace(known, seconds=max(known.seconds, new.seconds))
+            entry = recordings.entry_for(new)
+            seconds[entry.key] = max(seconds.get(entry.key, 0), new.seconds)
+            entries.append(replace(entry, seconds=seconds[entry.key]))
             entries += [Drafted(clip=new.parts[0].clip, text=draft)] if draft else []
             clips.add(new.parts[0].clip)
         parts.add_parts(collection, entries, {new.parts[0].clip: content for new, content, _ in batch})

@@ -6,6 +6,7 @@ Tiers are called `draft`, which Hydra does not train on until a person has renam
 import csv
 import html
 import io
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from xml.etree import ElementTree
@@ -34,7 +35,9 @@ def render(form: TranscriptFormat, drafts: Sequence[Utterance], seconds: float, 
         case TranscriptFormat.TEXTGRID:
             return "".join(_textgrid_lines(drafts, seconds)).encode()
         case TranscriptFormat.SRT:
-            cues = (f"{number}\n{_span(each, ',')}\n{each.text}\n\n" for number, each in enumerate(drafts, 1))
+            cues = (
+                f"{number}\n{_span(each, ',')}\n{_as_plain_srt(each.text)}\n\n" for number, each in enumerate(drafts, 1)
+            )
             return "".join(cues).encode()
         case TranscriptFormat.VTT:
             cues = (f"{_span(each, '.')}\n{html.escape(each.text, quote=False)}\n\n" for each in drafts)
@@ -50,6 +53,12 @@ def to_xml(root: Element) -> bytes:
     ElementTree.indent(root, "    ")
     document: bytes = ElementTree.tostring(root, "UTF-8", xml_declaration=True)
     return document + b"\n"
+
+
+def _as_plain_srt(text: str) -> str:
+    """Replace what a player would take for markup or for a time with similar signs, since SubRip has no escapes."""
+    without_times = re.sub(r"(?<=\d):(?=\d+:\d+[,.]\d)", "\u2236", text)
+    return without_times.translate(str.maketrans("<>{}", "\u2039\u203a()"))
 
 
 def _tiers_of(drafts: Sequence[Utterance]) -> list[str]:

@@ -186,4 +186,4 @@ def test_a_trainer_stakes_and_is_paid_on_ganache(reader: Terminal) -> None:
     with shell_running(commands, reader.checkout, reader.home) as shell:
         printed, _ = shell.communicate()
     assert shell.returncode == 0, printed
-    assert re.search(r"claimed [\d,.]*[1-9][\d,.]* HYDRA", printed), printed
+    assert re.search(r"[1-9][\d,.]* HYDRA claimed", printed), printed

@@ -34,6 +34,7 @@ def copy_of(collection, folder):
         ([("ada", None)], TextState.WAITING, ""),
         ([("ada", "Wá ngá.")], TextState.ACCEPTED, "Wá ngá."),
         ([("ada", "wa\u0301  nga\u0301\n")], TextState.ACCEPTED, "wá ngá"),
+        ([("ada", "wá ngá [laughs] - xxx ♪")], TextState.ACCEPTED, "wá ngá [laughs] - xxx ♪"),
         ([("ada", "wá ng'á")], TextState.WRITTEN, "wá ng'á"),
         ([("ada", "wángá\u202e\0"), ("bola", "wángá")], TextState.WRITTEN, "wángá"),
         ([("ada", "wá ngá"), ("bola", "wà ngá")], TextState.DISPUTED, ""),
@@ -133,6 +134,18 @@ def test_a_backup_has_the_texts_and_a_restore_brings_back_nothing_withdrawn(coll
     copies.merge(fresh, backup)
     assert msgspec.json.encode(parts.list_parts(fresh.state)) == msgspec.json.encode(parts.list_parts(backup.state))
     assert sum(len(files.read_clip(fresh.path, each)) for each in fresh.state.spoken_consent) == 31 * 16_000
+
+
+def test_a_draft_that_was_accepted_in_a_copy_is_still_marked_after_a_merge(collection, tmp_path):
+    [clip] = add_archive(collection, 1)
+    backup = copy_of(collection, tmp_path / "backup")
+    parts.add_drafts(collection, [Drafted(clip=clip, text="ours", model="job 1")])
+    parts.add_drafts(backup, [Drafted(clip=clip, text="theirs", model="job 2")])
+    parts.write_texts(backup, clip, {"ada": "theirs"})
+    for _ in range(2):
+        copies.merge(collection, backup)
+    transcript = reopened(collection).state.texts.of(clip)
+    assert (transcript.state, len(transcript.drafts)) == (TextState.ACCEPTED, 2)
 
 
 def test_the_table_keeps_drafts_apart_and_formulas_out(collection):

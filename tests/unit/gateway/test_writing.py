@@ -183,11 +183,9 @@ async def test_an_answer_is_heard_only_by_others_while_it_is_checked_kept_and_no
     assert await page.ask("Bola", "next", 2) == {} and not holds(answers.path, "secret")
 
 
-@pytest.mark.parametrize(
-    ("first", "second", "state"),
-    [("red fox", "red fox", TextState.WRITTEN), ("read", "red fox", TextState.DISPUTED), ("read", "read", "waiting")],
-)
-async def test_a_listener_corrects_a_sentence_and_the_next_one_sees_that(page, monkeypatch, first, second, state):
+@pytest.fixture
+def listened(page, monkeypatch):
+    """Return the clip of the sentence "read", and a function that asks the page for a listener."""
     monkeypatch.setattr(listening, "job_state", lambda *_: SimpleNamespace(ended_at=0))
     upload, _ = give(page.collection, "read", page.book.named("Chidi").account)
     finding = ItemFindings(advice="", clip='{"seconds": 1}')
@@ -200,6 +198,15 @@ async def test_a_listener_corrects_a_sentence_and_the_next_one_sees_that(page, m
         request = msgspec.convert({"action": action, "campaign": 1} | fields, listening._Request)
         return api._answer(page.book.named(name), request)
 
+    return upload.rows[0]["audio"], ask
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "state"),
+    [("red fox", "red fox", TextState.WRITTEN), ("read", "red fox", TextState.DISPUTED), ("read", "read", "waiting")],
+)
+async def test_a_listener_corrects_a_sentence_and_the_next_one_sees_that(page, listened, first, second, state):
+    sound, ask = listened
     for name, shown, text in [("Ada", "read", first), ("Bola", first, second)]:
         clip = ask(name, "listen")
         assert clip["text"] == clip["cells"][1]["text"] == shown
@@ -207,7 +214,15 @@ async def test_a_listener_corrects_a_sentence_and_the_next_one_sees_that(page, m
             with pytest.raises(HydraError):
                 ask(name, "vote", ticket=ticket, verdict="keep", text=refused)
         ask(name, "vote", ticket=clip["ticket"], verdict="keep", text=text)
-    assert page.collection.state.texts.of(upload.rows[0]["audio"]).state == state
+    assert page.collection.state.texts.of(sound).state == state
+
+
+async def test_a_vote_against_a_false_correction_disputes_it_and_does_not_drop_the_clip(page, listened):
+    sound, ask = listened
+    ask("Ada", "vote", ticket=ask("Ada", "listen")["ticket"], verdict="keep", text="junk")
+    ask("Bola", "vote", ticket=ask("Bola", "listen")["ticket"], verdict="wrong_words")
+    assert page.collection.state.texts.of(sound).state is TextState.DISPUTED
+    assert {each["verdict"] for each in page.ledger.read("SELECT verdict FROM votes")} == {"keep", "skip"}
 
 
 async def test_the_consent_can_be_heard_with_the_code_before_joining(page):

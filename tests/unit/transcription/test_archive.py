@@ -86,7 +86,8 @@ def read_back(file):
 def test_each_format_opens_in_its_own_library(transcribe, tmp_path, form, text):
     [file] = transcribe("in/story.wav", format=form)
     found = read_back(file)
-    assert file.stem == "story" and [each[2] for each in found] == [text] * 3
+    written = text.replace("<b>", "\u2039b\u203a") if file.suffix == ".srt" else text  # which a player shows in bold
+    assert file.stem == "story" and [each[2] for each in found] == [written] * 3
     np.testing.assert_allclose([each[:2] for each in found], [(1, 2.6), (6, 7.6), (11, 12.6)], atol=0.1)
 
 

@@ -1,17 +1,22 @@
 """An archive joins a collection, is drafted and corrected, and comes back as annotation files and as a dataset."""
 
 import csv
+import os
+import shutil
 
 import pympi
+import pysubs2
 import pytest
 from praatio import textgrid
 
 from hydra_node import Client, Config, HydraError
 from hydra_node.collection import parts
 from hydra_node.collection.texts import TextState
+from hydra_node.dashboard.transcripts.actions import AddRecordings
 from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.splitting import split_dataset
+from hydra_node.evaluation.holdout import Holdout, HoldoutRows, open_holdout
 from hydra_node.models.speech.alignment import Word
 from hydra_node.models.speech.recognizers import Drafter
 from hydra_node.transcription import archive, collecting
@@ -74,6 +79,44 @@ def test_a_recording_is_cut_at_its_pauses_once_and_keeps_its_times(corrected, tm
     assert corrected.add_recordings(tmp_path / "in/day 1/story.wav") == corrected.draft(tmp_path / "model") == 0
     (tmp_path / "model/README.md").write_text("a better one")
     assert corrected.draft(tmp_path / "model") == 1
+
+
+def test_recordings_of_one_name_are_removed_apart(client, tmp_path):
+    collection = client.collection(1)
+    for card, count in {"card1": 2, "card2": 3}.items():
+        write_files(tmp_path, {f"{card}/ZOOM0001.wav": recording(conversation(STARTS[:count], 12 * count))})
+        assert [collection.add_recordings(tmp_path / card) for _ in range(2)] == [count, 0]
+    collection.remove_recording("ZOOM0001.wav")
+    assert [each.recording for each in collection.parts()] == ["(2)/ZOOM0001.wav"] * 3
+
+
+def test_the_page_brings_back_no_removed_recording_when_it_resumes_an_upload(client, tmp_path):
+    upload = tmp_path / "task/files/archive"
+    shutil.copytree(tmp_path / "in", upload)
+    os.utime(upload, (0, 0))
+    collection = client.collection(1)
+    collection.add_recordings(upload)
+    collection.remove_recording("day 1/story.wav")
+    with pytest.raises(HydraError, match="add the others again"):
+        AddRecordings(number=1).run(client, tmp_path / "task")
+    assert not collection.parts() and not upload.exists()
+
+
+def test_an_accepted_draft_is_never_tested_on(corrected, client, tmp_path):
+    pull(client, tmp_path / "out")
+    holdout = Holdout(str(tmp_path / "out"), (), ReadOptions(split="all"))
+    trained = read_again(tmp_path / "out", split="all").used_columns()
+    with open_holdout(Memory(), holdout, trained, print) as table:
+        rows = HoldoutRows.read(table, trained)
+        assert [row["text"] for row in rows] == ["wá ngá"]
+        assert "left out 1 test row(s)" in rows.warnings(0)[0]
+
+
+def test_subtitles_take_no_markup_from_a_text(corrected, tmp_path):
+    corrected.settle(corrected.parts()[0].clip, r"{\an8}<i>wá</i> 00:00:01,000 --> 00:59:00,000")
+    [file] = corrected.save_transcripts(tmp_path / "srt", format="srt")
+    first, _ = pysubs2.load(str(file))
+    assert first.plaintext == first.text and "an8" in first.text and first.end < 10_000
 
 
 def test_an_interrupted_recording_goes_on_and_an_unreadable_one_is_named(client, tmp_path, monkeypatch, events):

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from hydra_node.client.client import Client
-from hydra_node.dashboard.actions import DRAFT, OUTPUT, Number, PageAction, pack_download, uploaded
+from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, Number, PageAction, pack_download, uploaded
 from hydra_node.errors import HydraError
 from hydra_node.roles.participant.own_host import readable_collections
 from hydra_node.roles.sponsor.retraining import request_again
@@ -26,15 +26,28 @@ class _OnOneCollection(PageAction):
 class AddRecordings(_OnOneCollection, tag="recordings"):
     """The dashboard's action that adds the upload `archive`, if any, and has the `model` of a job draft what waits."""
 
-    spent_fields = ("archive",)  # or a recording that is removed from the collection would stay here
     model: Number | None = None
     tier: str = ""
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
         collection, archive = client.collection(self.number), uploaded(folder, "archive")
         tiers = [each.strip() for each in self.tier.split(",") if each.strip()]
-        added = collection.add_recordings(archive, tiers=tiers) if archive else 0
+        added, upload = 0, folder / FILES / "archive"
+        if archive:
+            # An interrupted action runs again, and must not bring back a recording that has been removed since.
+            is_outdated = _last_removal(client, self.number) > upload.stat().st_mtime
+            added = 0 if is_outdated else collection.add_recordings(archive, tiers=tiers)
+            filesystem.remove(upload)
+            if is_outdated:
+                raise HydraError("a recording was removed while these were being added", remedy="add the others again")
         return {"added": added, "drafted": collection.draft(client.job(self.model)) if self.model else 0}
+
+
+def _last_removal(client: Client, number: int) -> int:
+    """Return the Unix time at which a recording was last removed from a collection, or 0."""
+    collections = readable_collections(client.session)
+    collection = collections and collections.get(number)
+    return max(collection.state.texts.removed_at.values(), default=0) if collection else 0
 
 
 class DownloadTranscripts(_OnOneCollection, tag="transcripts"):

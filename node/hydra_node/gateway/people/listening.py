@@ -121,10 +121,13 @@ class ListeningApi:
         listener = votes.ClipListener(asked.campaign, person.account)
         if asked.action is _Action.VOTE:
             held = votes.held_clip(self._ledger, listener)
-            is_heard = asked.verdict is ItemVerdict.KEEP and asked.text is not None
-            if collection and held and held.ticket == asked.ticket and is_heard:
-                _correct(collection, held, person.account, asked.text or "")
-            votes.cast_vote(self._ledger, listener, asked.ticket, asked.verdict)
+            verdict = asked.verdict
+            if collection and held and held.ticket == asked.ticket:
+                if verdict is ItemVerdict.KEEP and asked.text is not None:
+                    _correct(collection, held, person.account, asked.text)
+                elif verdict is ItemVerdict.WRONG_WORDS and _dispute_correction(collection, held, person.account):
+                    verdict = ItemVerdict.SKIP
+            votes.cast_vote(self._ledger, listener, asked.ticket, verdict)
             return {}
         intake.add_withdrawals(self._ledger, self._client.history, asked.campaign)
         clip = votes.assign_clip(self._ledger, listener)
@@ -161,6 +164,18 @@ def _read_clip(collection: Collection, assigned: votes.AssignedClip) -> _ReadCli
     cast = upload.voted.votes if upload.voted else ()
     listeners = [each.listener for each in cast if (each.item, each.verdict) == (assigned.item, ItemVerdict.KEEP)]
     return _ReadClip(row[sound.name], row[text.name], text.name, listeners)
+
+
+def _dispute_correction(collection: Collection, assigned: votes.AssignedClip, account: str) -> bool:
+    """If a listener was shown somebody's correction, store the sentence as the listener's text, and return True.
+
+    A vote against that correction must not drop the clip, or one false text would make honest listeners drop it.
+    """
+    read = _read_clip(collection, assigned)
+    if read is None or collection.state.texts.of(read.clip).text in ("", clean_text(read.sentence)):
+        return False
+    parts.write_texts(collection, read.clip, {account: read.sentence})
+    return True
 
 
 def _correct(collection: Collection, assigned: votes.AssignedClip, account: str, text: str) -> None:
