@@ -9,6 +9,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple, Self
 
+import joblib
 import msgspec
 
 from benchmarks.support import lockstep_swarm
@@ -118,7 +119,8 @@ class SpeechRuns:
         train, validation = open_samples(self.ipfs, program).split(spec)
         if not len(validation):
             sys.exit("there are too few clips to hold any out")
-        model = build_model_within_memory(program, states=StateCache(self.folder / "states"))
+        states = StateCache(self.folder / "states")
+        model = build_model_within_memory(program, threads=joblib.cpu_count(), states=states)  # which change no bit
         state = saved.load_intact(program, saved.steps()[-1]) if saved.steps() else TrainState.start(spec, model)
         name = f"{trainers} cores, {spec.steps} steps of {spec.global_batch} at {spec.optimizer.lr:g}, {spec.codec}"
         saved_at = time.monotonic()
