@@ -109,7 +109,8 @@ class ElanForm:
         _child(header, "PROPERTY", NAME=_LAST_ID).text = str(count)
         for link in header.iterfind("*[@RELATIVE_MEDIA_URL]") if moved else ():
             assert moved is not None
-            link.set("RELATIVE_MEDIA_URL", relative_url(moved[0] / link.attrib["RELATIVE_MEDIA_URL"], moved[1]))
+            recording = moved[0] / elan.local_path(link.attrib["RELATIVE_MEDIA_URL"])
+            link.set("RELATIVE_MEDIA_URL", relative_url(recording, moved[1]))
         return to_xml(self._root)
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hydra_node.datasets import audio
+from hydra_node.datasets.annotations import elan
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.file_lookup import NameIndex
@@ -109,7 +110,7 @@ def _files_in(path: Path, out: Path) -> Iterator[Path]:
 def _find_recording(file: Path, document: ElanForm, recordings: Sequence[Path]) -> pairing.Pairing | None:
     """Look for the recording of an .eaf file where that says it is, beside it, and among the other `recordings`."""
     links = document.annotations.media
-    linked = (Path(os.path.normpath(file.parent / each.path.removeprefix("file://"))) for each in links)
+    linked = (Path(os.path.normpath(file.parent / elan.local_path(each.path))) for each in links)
     near = [each for each in (*linked, *file.parent.iterdir()) if each.suffix.lower() in audio.SUFFIXES]
     sounds = dict.fromkeys([*filter(os.path.isfile, near), *recordings])
     return pairing.find_recording(file, links, NameIndex(sounds), by_own_name=True)

@@ -80,6 +80,7 @@ def test_webvtt_has_voices_and_no_comments_or_styling():
     [
         (["ANN: so", r'{\an8}<font color="red">Ka: ba</font>', "go"], [("so", "ANN"), ("Ka: ba", ""), ("go", "")]),
         (["Ann Lee: so", "Bo: go"], [("so", "Ann Lee"), ("go", "Bo")]),
+        (["Ann Lee (she/her): so", "Lee, Bo: go"], [("so", "Ann Lee (she/her)"), ("go", "Lee, Bo")]),
         (["ka: so", "ba: go"], [("ka: so", ""), ("ba: go", "")]),
     ],
 )
@@ -154,7 +155,9 @@ def test_an_export_may_have_durations_in_place_of_ends():
 @pytest.mark.parametrize(
     "entry",
     ["/data/a.flac", "flac -c -d -s /data/a.flac |", "/bin/sox /data/a.flac -r 16000 -c 1 -b 16 -t wav - |",
-     "ffmpeg -v error -i '/data/a.flac' -f wav -ar 16000 -ac 1 pipe:1 |"],
+     "ffmpeg -v error -i '/data/a.flac' -f wav -ar 16000 -ac 1 pipe:1 |",
+     "ffmpeg -i /data/a.flac -f wav -ar 16000 -ab 16 -ac 1 - |", "sox -V1 -G /data/a.flac -t wav - channels 1 |",
+     "/tools/sph2pipe -f wav -p /data/a.flac |"],
 )  # fmt: skip
 def test_kaldi_names_a_recording_or_converts_it(entry):
     [found] = kaldi.parse(f"a {entry}", "a so it goes", "", "a a")
@@ -196,8 +199,15 @@ PHONES = [(n / 10, (n + 1) / 10, "a") for n in range(5, 20)]
         ([{"name": "default", "texts": SAID}, {"name": "notes", "texts": LATER}], "default", ""),
         ([{"name": "MB", "texts": SAID}, {"name": "MB - words", "texts": WORDS}, {"name": "x", "texts": PHONES}],
          "MB", "MB"),
+        ([{"name": "ref@A", "texts": NUMBERS}, child("po@A", "ref@A"), child("tf@A", "ref@A", ENGLISH),
+          child("tn@A", "ref@A", ENGLISH), child("Trad", "ref@A", ENGLISH)], "po@A", "A"),
+        ([{"name": "Phrase", "texts": SAID}, {"name": "Phrase-cp", "texts": [(a + 0.1, b, t) for a, b, t in SAID]}],
+         "Phrase", ""),
+        ([{"name": "Tokenization", "texts": SAID}, {"name": "Phonetization", "texts": ENGLISH},
+          {"name": "TokensAlign", "texts": WORDS}, {"name": "MetaInformation", "texts": ENGLISH}], "Tokenization", ""),
     ],
-    ids=["Toolbox", "FLEx", "SayMore", "type", "types", "numbered parent", "suffix", "default", "aligned"],
+    ids=["Toolbox", "FLEx", "SayMore", "type", "types", "numbered parent", "suffix", "default", "aligned",
+         "practical orthography", "copy", "SPPAS"],
 )  # fmt: skip
 def test_the_transcript_is_found_in_each_tradition(layers, name, speaker):
     [chosen] = tiers.choose(elan.parse(eaf(*layers)).tiers)
@@ -210,7 +220,7 @@ def test_the_transcript_is_found_in_each_tradition(layers, name, speaker):
         [{"name": "Mboshi", "texts": SAID}, {"name": "Lingala", "texts": ENGLISH}],
         [{"name": "Mboshi", "texts": SAID}, {"name": "French", "texts": ENGLISH}],
         [{"name": "English", "texts": ENGLISH}],
-        [{"name": "orth", "texts": SAID}, child("transcription", "orth")],
+        [{"name": "orth", "texts": SAID}, child("transcription", "orth", ENGLISH)],
         [{"name": "tx", "texts": []}, {"name": "Lingala", "texts": ENGLISH}],
         [{"name": "Ann", "texts": SAID}, child("Ann2", "Ann", ENGLISH, kind="text")],
         [{"name": "a", "participant": "Ann", "texts": SAID}, {"name": "b", "participant": "Bo", "texts": ENGLISH}],
@@ -255,7 +265,7 @@ def test_a_long_segment_is_cut_at_the_longest_pause_of_its_words():
 
 @pytest.mark.parametrize(
     "mark", ["[laughs]", "[door slams]", "[смех]", "(xxx)", "xxx", "XXX", "<unk>", "***", "???",
-     "((coughs))", "(0.5)", "{NS}", "(laughter)"]
+     "((coughs))", "(0.5)", "{NS}", "(laughter)", "%junk%", "&=laughs", "ipu_12", "(--)", "<<ui>>"]
 )  # fmt: skip
 def test_a_mark_is_removed(mark):
     assert (marks.remove(f"so {mark} it goes"), marks.remove(f"{mark}."), marks.find(f"a {mark}")) == (
@@ -276,3 +286,64 @@ def test_a_tab_inside_an_exported_text_does_not_cut_it_short():
     lines = ["tx\tAnn\t1.0\t2.0\tone", "tx\tAnn\t3.0\t4.0\ttwo\tthree", "tx\tAnn\t5.0\t6.0\tfour"]
     with pytest.raises(ValueError, match="line 2 has several texts"):
         elan_text.parse("\n".join(lines))
+
+
+def test_a_label_around_spoken_words_is_removed_without_them():
+    text = "so <<fp>uh> it <<laughing> goes on> <<ui>>"
+    assert (marks.remove(text), marks.find(text)) == ("so uh it goes on", ["<<fp>", "<<laughing>", "<<ui>>"])
+    assert len(marks.blank(text)) == len(text)
+
+
+@pytest.mark.parametrize("text", ["?", "...", "- -"])
+def test_a_transcript_without_a_letter_is_a_mark(text):
+    assert marks.find(text) == [text]
+
+
+@pytest.mark.parametrize(
+    ("name", "labels", "count"),
+    [("Ann", ["sounding", "silent"], 6), ("who", ["SPEAKER_00", "SPEAKER_01"], 6), ("Channel1", "xs", 30),
+     ("speech", ["speech", "non-speech"], 6), ("turns", ["Ann", "Bo", "both"], 30)],
+)  # fmt: skip
+def test_a_tier_that_only_classifies_the_sound_is_no_transcript(name, labels, count):
+    grid = textgrid({name: [(n, n + 1, labels[n % len(labels)]) for n in range(count)]})
+    assert tiers.choose(praat.parse(grid).tiers) == []
+
+
+def test_what_a_detector_has_left_between_the_texts_is_not_speech():
+    grid = textgrid({"Ann": [(0, 0.5, "silent"), *SAID, (4, 5, "sounding")], "Bo": [*LATER, (6, 7, "silent")]})
+    assert timed(*praat.parse(grid).tiers) == [*SAID, *LATER, (6, 7, "silent")]
+
+
+def test_the_words_of_webmaus_are_its_transcript():
+    [chosen] = tiers.choose(praat.parse(textgrid({"ORT-MAU": WORDS, "KAN-MAU": WORDS, "MAU": PHONES})).tiers)
+    assert chosen.segments == [Segment(*each, "", "ORT-MAU") for each in WORDS]
+
+
+def test_a_listener_is_no_translation_if_the_file_says_that_it_is_a_person():
+    heard = [(1, 1.5, "mhm"), (1.6, 1.9, "0.")]
+    named = eaf(*({"name": who, "participant": who, "texts": said} for who, said in (("FA1", SAID), ("CHI", heard))))
+    for found in (elan.parse(named), praat.parse(textgrid({"Speaker 1": SAID, "Speaker 2": heard}))):
+        assert timed(*tiers.choose(found.tiers)) == [*SAID, heard[0]]
+
+
+@pytest.mark.parametrize(
+    ("times", "expected"),
+    [("0:0:2.80 --> 0:0:4.570", (2.08, 4.57)), ("0:00:02.8 --> 0:00:04.575", (2.8, 4.575)),
+     ("00:00:02:080 --> 00:00:04:570", (2.08, 4.57))],
+)  # fmt: skip
+def test_the_fraction_of_a_second_is_read_as_its_program_means_it(times, expected):
+    assert timed(*subtitles.parse(f"WEBVTT\n\n{times}\nso").tiers) == [(*expected, "so")]
+
+
+def test_joined_subtitles_keep_nothing_invisible():
+    text = srt([(0, 1, r"{Y:i}so\hit")]) + "\ufeff" + srt([(2, 3, "&lrm;-goes\n\u200f-on")]) + "\x1a"
+    assert timed(*subtitles.parse(text).tiers) == [(0, 1, "so it"), (2, 3, "goes on")]
+
+
+@pytest.mark.parametrize(
+    ("url", "path"),
+    [("file:/./a.wav", "./a.wav"), ("file:/../b/a.wav", "../b/a.wav"), ("file:///b/a.wav", "/b/a.wav"),
+     ("file:///C:/a.wav", "C:/a.wav"), ("file:/b/a.wav", "/b/a.wav"), ("./a.wav", "./a.wav")],
+)  # fmt: skip
+def test_each_version_of_elan_writes_its_links_differently(url, path):
+    assert elan.local_path(url) == path

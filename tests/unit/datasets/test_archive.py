@@ -146,10 +146,23 @@ def test_the_offset_of_a_recording_is_added(tmp_path):
     assert rows_of(create(write_files(tmp_path, files))[0]) == EXPECTED
 
 
+@pytest.mark.parametrize("name", ["story.wav", "story.flac", "renamed.wav"])
+def test_a_recorder_and_a_camera_each_have_their_own_offset(tmp_path, name):
+    document = toolbox(media=["story.mp4", "story.wav"], origin=2000).replace('"2000"', '"500"', 1)
+    files = {f"{name.split('.')[0]}.eaf": document, name: audio.encode(np.concatenate([noise(2, seed=1), SOUND]))}
+    assert rows_of(create(write_files(tmp_path, files))[0]) == EXPECTED
+
+
+def test_the_first_versions_of_elan_name_the_recording_in_the_header(tmp_path):
+    document = toolbox(media=[]).replace("<HEADER>", '<HEADER MEDIA_FILE="file:///C:/tapes/12.wav">')
+    assert rows_of(create(write_files(tmp_path, {"story.eaf": document, "12.wav": WAV}))[0]) == EXPECTED
+
+
 @pytest.mark.parametrize(
     ("files", "reason"),
     [
         ({"a/story.eaf": toolbox(), "a/notes.txt": "Rain."}, "whose recording is not in the folder.*into one folder"),
+        ({"story.eaf": toolbox(origin=500), "story.mp4": WAV}, "whose recording is not in the folder"),
         ({"story.eaf": toolbox(), "a/story.wav": WAV, "b/story.wav": WAV}, "cannot tell which recording"),
         ({"story.wav": WAV, "v1.eaf": toolbox(), "v2.eaf": toolbox()}, "v1.eaf and .*v2.eaf both transcribe"),
         ({"story.wav": WAV, "story.eaf": eaf({"name": "ft", "texts": said()})}, "no tier that is a transcript.*are ft"),

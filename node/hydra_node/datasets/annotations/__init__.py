@@ -42,6 +42,7 @@ class Tier(NamedTuple):
         has_vocabulary: Whether its texts are chosen from a fixed list.
         untimed: The number of further texts for which the file has no times.
         unchecked: The number of further texts that Hydra has drafted, and nobody has changed.
+        has_participant: Whether the file states its speaker apart from its name.
     """
 
     name: str
@@ -50,6 +51,7 @@ class Tier(NamedTuple):
     has_vocabulary: bool = False
     untimed: int = 0
     unchecked: int = 0
+    has_participant: bool = False
 
 
 class MediaLink(NamedTuple):

@@ -56,8 +56,8 @@ def cut(segment: Segment, tiers: Iterable[Tier], max_seconds: float) -> list[Seg
 
 
 def is_pause(text: str) -> bool:
-    """Return whether a segment's whole text is what aligners write for silence."""
-    return text in ("sil", "sp", "SIL", "<sil>", "<eps>", "<p:>", "<p>", "#", "_")
+    """Return whether a segment's whole text is what aligners write for silence, or CHAT for a turn without words."""
+    return text in ("sil", "sp", "SIL", "<sil>", "<eps>", "<p:>", "<p>", "#", "_", "+", "0.")
 
 
 def _divide(segments: Sequence[Segment], max_seconds: float) -> Iterator[Sequence[Segment]]:

@@ -5,6 +5,7 @@ which a sentence is divided may be joined by time slots that have no time. So ea
 that is known to hold it, and the annotations of a tier that share a stretch become one segment.
 """
 
+import re
 from collections import defaultdict
 from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
@@ -51,7 +52,8 @@ def parse(text: str) -> Annotations:
         untimed = len(list(filter(None, texts.pop(None, ()))))
         speaker = speaker_of(name, elements)
         segments = [Segment(*span, one_line(" ".join(each)), speaker, name) for span, each in texts.items() if span]
-        found.append(Tier(name, sorted(segments), kind, kind in listed, untimed, unchecked))
+        has_participant = bool(tiers.as_speaker(element.get("PARTICIPANT", "")))
+        found.append(Tier(name, sorted(segments), kind, kind in listed, untimed, unchecked, has_participant))
     return Annotations(found, list(_media(root)))
 
 
@@ -71,6 +73,13 @@ def _media(root: "Element") -> Iterator[MediaLink]:
         for url in filter(None, map(descriptor.get, ("RELATIVE_MEDIA_URL", "MEDIA_URL"))):
             # ELAN leaves spaces and percent signs as they are, but other programs escape them.
             yield from (MediaLink(path, offset) for path in dict.fromkeys((url, unquote(url))))
+    # The first versions of ELAN named one recording in the header itself.
+    yield from (MediaLink(path) for header in root.iter("HEADER") if (path := header.get("MEDIA_FILE")))
+
+
+def local_path(url: str) -> str:
+    """Return the path in a recording's URL. Older versions of ELAN write a relative one as "file:/./story.wav"."""
+    return re.sub(r"^file:(?:/+(?=\.\.?/|[A-Za-z]:)|//(?=/))?", "", url)
 
 
 def find_spans(root: "Element") -> dict[str, _Span]:

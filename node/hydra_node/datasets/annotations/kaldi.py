@@ -17,12 +17,11 @@ TIER = "text"
 
 # Any other option, such as sox's `speed` or `remix`, may change the times or choose a channel.
 _OPTION = (
-    r"(?:-[tf] (?:wav|flac|mp3)|-[rbc] ?\d+k?|-a[rc] \d+|-e [a-z-]+|-acodec pcm_\w+|-(?:v|loglevel) [a-z]+|rate \d+k?"
-    r"|-[cdsiy]+|-vn|-nostdin|--(?:silent|decode|stdout)|pipe:1?|-)"
+    r"(?:-[tf] (?:wav|flac|mp3)|-[rbc] ?\d+k?|-a[rcb] \d+k?|-e [a-z-]+|-(?:acodec|c:a) pcm_\w+|-(?:v|loglevel) [a-z]+"
+    r"|(?:rate|channels) \d+k?|-[cdsiyqGRD]+|-V\d|-vn|-nostdin|-hide_banner|--(?:silent|decode|stdout)|pipe:1?|-)"
 )
-_CONVERSION = re.compile(
-    rf"""(?:\S*/)?(?:flac|sox|ffmpeg|cat)(?: {_OPTION})* ("[^"]+"|'[^']+'|[^\s|;&$`]+\.\w+)(?: {_OPTION})* ?\|"""
-)
+_PROGRAM = rf"(?:flac|sox|ffmpeg|cat)(?: {_OPTION})*|sph2pipe(?: -f (?:wav|rif)| -p)*"
+_CONVERSION = re.compile(rf"""(?:\S*/)?(?:{_PROGRAM}) ("[^"]+"|'[^']+'|[^\s|;&$`]+\.\w+)(?: {_OPTION})* ?\|""")
 _MAX_COMMAND = 1000
 
 

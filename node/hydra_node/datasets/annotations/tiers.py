@@ -44,19 +44,24 @@ class UnclearTiersError(ValueError):
 # An abbreviation counts only in lower case, where it could also be the initials of a speaker.
 _NAMES = {
     TierRole.TRANSLATION: r"(?i:\w*translat\w*|transl|ft|free|tradu[cçkz]\w*|[uü]e?bersetzung\w*|vertaling|перевод\w*"
-    r"|terjemahan|tafsiri|\w*[翻英][译譯訳]\w*|literal|meaning|gloss\w*|glos[ae]s?|gls)|ft[a-z]{1,3}|f[egn]|lt[egr]?|lit|tl|trad",
+    r"|terjemahan|tafsiri|\w*[翻英][译譯訳]\w*|literal|meaning|gloss\w*|glos[ae]s?|gls|trad)"
+    r"|ft[a-z]{1,3}|f[egn]|lt[egr]?|lit|t[fln]|xe",
     TierRole.ANALYSIS: r"(?i:ref|references?|segnum|numbers?|notes?|notas?|comm?ent\w*|remarks?|title|paragraph"
     r"|interlinear|morph\w*|lemmas?|lexemes?|pos|syll\w*|phones?|phonemes?|tones?|gest\w*|gaze|markers?|topics?"
-    r"|lang|language|silences|noises?|events?|background|drafts?|confidence|prompts?|stimul\w*|questions?)|MAU|KAN"
-    r"|id|nt|mb|mp|ge|gn|gl|gr|ps|ph|lx|cf|dt|msa|hn|punct",
+    r"|lang|language|silences|noises?|events?|background|drafts?|confidence|prompts?|stimul\w*|questions?"
+    r"|activity|meta|phonetization)|KAN|MAS|id|nt|mb|mp|ge|gn|gl|gr|ps|ph|lx|cf|dt|msa|hn|punct",
     TierRole.WORDS: r"(?i:words?|wörter|mots?|palabras?|tokens?)|wd|ORT",
     TierRole.LANGUAGE: r"(?i:english|anglais|ingl[eéê]s|french|fran[cç]ais|spanish|espa[nñ]ol|castellano|portugu[eê]se?"
     r"|german|deutsch|russian|chinese|mandarin|japanese|arabic|hindi|nepali|indonesian?|malay|swahili|pisin|bislama"
     r"|eng|spa|fra|rus)|en|fr|fre|es|pt|por|de|deu|ger|ru|zh|cmn|zho|ja|ar|it|nl|ind",
     TierRole.TRANSCRIPT: r"(?i:transcri\w*|transkrip\w*|транскрипц\w*|tx|txt|text[eo]?|orth\w*|ortogra\w*|utterances?"
-    r"|utt|sentences?|phrases?|speech|spch|ipus?|vernacular|baseline)|ts|trs",
+    r"|utt|sentences?|phrases?|speech|spch|ipus?|vernacular|baseline|frases?|äußerung\w*|句子)|ts|trs|po",
 }
-_FILLERS = re.compile(r"default|lt|tier|annotations?|intervals?|segments?|ipa|phonetic|phonemic|trans", re.I)
+_FILLERS = re.compile(
+    r"(?i:default|lt|tier|annotations?|intervals?|segments?|ipa|phonetic|phonemic|trans|tokenization)|MAU"
+)
+_SOMEBODY = re.compile(r"(?:speaker|spk|sprecher|locuteur|hablante|participant)[ _-]?\w{1,3}|interviewe[er]", re.I)
+_DETECTED = re.compile(r"sounding|silent|(?:non-?)?speech|SPEAKER_\d+")
 _NOBODY = re.compile(r"\W*|unknown|unspecified|nobody|none|n/a", re.I)
 _WORD = re.compile(r"[^\W\d_]+")
 _HUMP = re.compile(r"(?<=[a-z]{2})(?=[A-Z])")
@@ -65,6 +70,7 @@ _SERIAL = re.compile(r"\S*\d\d\S*|\S*[._-]\d+|\d+|.* 0\d+")
 _PHONE_SECONDS, _WORD_SECONDS = 0.2, 0.6
 _MANY = 20  # segments, whose lengths then show what they are
 _MOST = 0.8
+_FEW_LABELS = 4  # different texts among many segments, which then classify the speech and do not spell it
 _SAME_SECONDS = 0.05
 
 
@@ -89,7 +95,8 @@ def role_of(tier: Tier) -> TierRole:
     is_brief = _usual_seconds(filled) < _PHONE_SECONDS and statistics.median(len(each.text) for each in filled) <= 3
     # A name such as `phrase` is also given to the tier that numbers the phrases, or that classifies them.
     is_plain = re.search("transcri|tx|text|subtitles", tier.name, re.I)
-    if not is_plain and (tier.has_vocabulary or _are_numbers(filled) or (role is TierRole.UNKNOWN and is_brief)):
+    are_labels = tier.has_vocabulary or (len(filled) >= _MANY and len({each.text for each in filled}) <= _FEW_LABELS)
+    if not is_plain and (are_labels or _are_numbers(filled) or (role is TierRole.UNKNOWN and is_brief)):
         return TierRole.ANALYSIS
     return role
 
@@ -147,7 +154,8 @@ def choose(tiers: Sequence[Tier]) -> list[Tier]:
         is_confirmed = bool(words) and all(_shares_words(tier, words) for tier in unknown)
         if not is_confirmed and (languages or (unknown and (awaits_text or words))):
             raise UnclearTiersError(tier.name for tier in (*unknown, *words, *languages))
-    chosen = transcripts or unknown or words
+    found = transcripts or unknown or words
+    chosen = [tier for place, tier in enumerate(found) if not any(_is_copy(tier, each) for each in found[:place])]
     # Projects give a type such as "text" to any tier, so a type alone does not outweigh a tier beside it.
     typed = [tier for tier in transcripts if role_of_name(tier.name) is TierRole.UNKNOWN]
     pairs = [*combinations(chosen, 2), *product(unknown, typed)]
@@ -157,8 +165,11 @@ def choose(tiers: Sequence[Tier]) -> list[Tier]:
 
 
 def spoken(tier: Tier) -> list[Segment]:
-    """Return the segments of a tier that are neither empty nor pauses."""
-    return [each for each in tier.segments if each.text and not cutting.is_pause(each.text)]
+    """Return the segments of a tier that are neither empty, nor pauses, nor left over from a detector of speech."""
+    filled = [each for each in tier.segments if each.text and not cutting.is_pause(each.text)]
+    rest = [each for each in filled if not _DETECTED.fullmatch(each.text)]
+    # Somebody may also say "silent", but not all the time.
+    return rest if len(filled) - len(rest) >= max(2, len(filled) / 4) else filled
 
 
 def has_single_words(tier: Tier) -> bool:
@@ -189,6 +200,12 @@ def run_together(first: Tier, second: Tier) -> bool:
     return (same if are_two_people else shared) > shorter / 2
 
 
+def _is_copy(tier: Tier, original: Tier) -> bool:
+    """Return whether a tier only repeats another under a new name, so that there is nothing to choose."""
+    texts, originals = ([segment.text for segment in spoken(each)] for each in (tier, original))
+    return tier.name != original.name and texts == originals and run_together(tier, original)
+
+
 def _are_numbers(segments: Sequence[Segment]) -> bool:
     """Return whether a tier's texts are IDs, such as "story.012"."""
     return sum(bool(_SERIAL.fullmatch(text[:100])) for text in {each.text for each in segments}) > _MOST * len(segments)
@@ -197,7 +214,8 @@ def _are_numbers(segments: Sequence[Segment]) -> bool:
 def _has_own_speaker(tier: Tier) -> bool:
     """Return whether a tier's speaker is stated, and not only guessed from its name."""
     speaker = tier.segments[0].speaker
-    return bool(speaker) and ("@" in tier.name or speaker != speaker_in(tier.name) or role_of(tier) is TierRole.WORDS)
+    is_stated = tier.has_participant or "@" in tier.name or bool(_SOMEBODY.fullmatch(speaker))
+    return bool(speaker) and (is_stated or speaker != speaker_in(tier.name) or role_of(tier) is TierRole.WORDS)
 
 
 def _shares_words(tier: Tier, word_tiers: Iterable[Tier]) -> bool:

@@ -31,9 +31,10 @@ MAX_SECONDS = 30
 MAX_SAMPLES = MAX_SECONDS * SAMPLE_RATE
 FULL_SCALE = 32_768
 """The largest magnitude of an int16 audio sample. Dividing by it gives a waveform between -1 and 1."""
-SUFFIXES = (".wav", ".flac", ".mp3", ".ogg", ".oga", ".opus", ".webm", ".weba", ".m4a", ".mp4", ".aac", ".amr", ".awb",
-            ".3gp", ".3gpp", ".3ga", ".aif", ".aiff", ".caf", ".wma", ".au", ".gsm", ".spx", ".sph",
-            ".mov", ".m4v", ".3g2", ".mkv", ".mka", ".mts", ".m2ts", ".mpg", ".mpeg", ".avi", ".wmv")  # fmt: skip
+VIDEO_SUFFIXES = (".mp4", ".mov", ".m4v", ".3g2", ".mkv", ".mts", ".m2ts", ".mpg", ".mpeg", ".avi", ".wmv")
+SUFFIXES = (".wav", ".flac", ".mp3", ".ogg", ".oga", ".opus", ".webm", ".weba", ".m4a", ".aac", ".amr", ".awb",
+            ".3gp", ".3gpp", ".3ga", ".aif", ".aiff", ".caf", ".wma", ".au", ".gsm", ".spx", ".sph", ".mka",
+            *VIDEO_SUFFIXES)  # fmt: skip
 """The file endings that count as audio, including those of videos.
 
 Some cannot be decoded, but a table that names such files is still speech data.

@@ -50,7 +50,9 @@ def find_recording(file: Path, links: Sequence[MediaLink], sounds: NameIndex, *,
             alike = max(_shared(path.parts[-2::-1], each.parts[-2::-1]) for each in (written, file))
             # Sound is preferred to a video, and a lossless format to a lossy one.
             order = closeness[0], -rank, is_linked, closeness[1], alike, -audio.SUFFIXES.index(path.suffix.lower())
-            found.append((order, Pairing(path, link.offset, closeness)))
+            offset = _offset_of_copy(path, links) if rank else link.offset
+            if offset is not None:
+                found.append((order, Pairing(path, offset, closeness)))
     if not found:
         return None
     best = max(order for order, _ in found)
@@ -70,12 +72,23 @@ def _names(file: Path, links: Sequence[MediaLink], *, by_own_name: bool) -> Iter
         yield 0, _to_path(link.path).name, link
         yield 1, _to_path(link.path).stem, link
     if by_own_name:
-        # If the recording has been renamed, its offset still applies.
-        offsets = {link.offset for link in links} or {0.0}
         name = PurePosixPath(file.name)
-        while name.suffix and len(offsets) == 1:  # as in story.en.srt, or SayMore's story.wav.annotations.eaf
+        while name.suffix:  # as in story.en.srt, or SayMore's story.wav.annotations.eaf
             name = PurePosixPath(name.stem)
-            yield 2 + len(file.name) - len(name.name), name.name, MediaLink("", min(offsets))
+            yield 2 + len(file.name) - len(name.name), name.name, MediaLink("")
+
+
+def _offset_of_copy(recording: Path, links: Sequence[MediaLink]) -> float | None:
+    """Return the offset of a recording that has been renamed or converted, or None if the `links` leave it open.
+
+    A camera and a recorder were started at different times, and their files often differ only in the suffix.
+    """
+    is_video = recording.suffix.lower() in audio.VIDEO_SUFFIXES
+    named = [each for each in links if folded(_to_path(each.path).stem) == folded(recording.stem)] or links
+    alike = [each for each in named if (_to_path(each.path).suffix.lower() in audio.VIDEO_SUFFIXES) == is_video]
+    # Sound may have been taken from a video, but no video from sound.
+    offsets = {each.offset for each in alike or named} | ({0.0} if not links or (is_video and not alike) else set())
+    return offsets.pop() if len(offsets) == 1 else None
 
 
 def _to_path(written: str) -> Path:
