@@ -23,6 +23,7 @@ from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.batching.telemetry import Telemetry
+from hydra_node.p2p import tasks
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.bulk.stream import InboundPayload
 from hydra_node.p2p.bulk.transport import BulkTransport
@@ -93,17 +94,17 @@ class Butterfly:
         place = self.peers.index(self.me)
         others = self.peers[place + 1 :] + self.peers[:place]
         start, stop = self.layout[self.me]
-        async with asyncio.TaskGroup() as tasks:
+        async with asyncio.TaskGroup() as sending:
             for peer in others:
                 piece = vector[slice(*self.layout[peer])]
-                tasks.create_task(self.bulk.send(peer, b"shard", piece.data))
+                sending.create_task(self.bulk.send(peer, b"shard", piece.data))
             for _ in others:
                 await self.arrived[b"shard"].acquire()
             parts = [vector[start:stop] if peer == self.me else self.shards[peer] for peer in self.peers]
             mine = self.result[start:stop]
             await asyncio.to_thread(vectors.sum_into, mine, parts, [1 / len(parts)] * len(parts))
             for peer in others:
-                tasks.create_task(self.bulk.send(peer, b"part", mine.data))
+                sending.create_task(self.bulk.send(peer, b"part", mine.data))
             for _ in others:
                 await self.arrived[b"part"].acquire()
         return self.result
@@ -202,10 +203,10 @@ def main() -> None:
         transport, codec, host, entry = rest
         upload_seconds = vector.nbytes / HOME_LINK_SPEED
         options = CollectiveOptions(grace=upload_seconds, encrypted=transport == "tls", codec=cast(Any, codec))
-        asyncio.run(recorded(vector, options, host, entry))
+        tasks.run(recorded(vector, options, host, entry))
     else:
         transport, _, host, entry = rest
-        asyncio.run(bare(vector, transport == "tls", host, entry))
+        tasks.run(bare(vector, transport == "tls", host, entry))
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 A proof holds a majority's signed votes, and shows anybody that a record is committed.
 """
 
+from collections import deque
 from typing import Protocol
 
 import msgspec
@@ -18,6 +19,7 @@ _encoder = msgspec.msgpack.Encoder(order="deterministic")
 
 DOMAIN = "hydra-collective/1"
 """The label under which all signatures of the all-reduce are made, so that none is valid in another protocol."""
+_REMEMBERED_SIGNATURES = 256
 
 
 class SigningKeys(Protocol):
@@ -35,14 +37,23 @@ class IdentityKeys:
 
     def __init__(self, identity: Identity) -> None:
         self._identity = identity
+        # A step checks each signature two or three times: on arrival, and again in the record that it votes for.
+        self._valid: deque[tuple[str, bytes, bytes]] = deque(maxlen=_REMEMBERED_SIGNATURES)
 
     def sign(self, message: bytes) -> bytes:
         """Return this peer's Ed25519 signature of `message`, which is valid only for the all-reduce."""
-        return self._identity.sign(message, domain=DOMAIN)
+        signature = self._identity.sign(message, domain=DOMAIN)
+        self._valid.append((self._identity.peer_id, message, signature))
+        return signature
 
     def verify(self, peer: str, message: bytes, signature: bytes) -> bool:
         """Return whether the peer with the ID `peer` has signed `message` for the all-reduce."""
-        return verify(peer, message, signature, domain=DOMAIN)
+        if (peer, message, signature) in self._valid:
+            return True
+        is_valid = verify(peer, message, signature, domain=DOMAIN)
+        if is_valid:
+            self._valid.append((peer, message, signature))
+        return is_valid
 
 
 class CommitProof(msgspec.Struct, frozen=True):

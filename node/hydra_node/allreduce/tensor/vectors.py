@@ -24,7 +24,7 @@ MIN_CHUNK = 1024
 DTYPE = np.dtype("<f4")
 BLOCK = 16 * 1024
 """The number of elements that `sum_into` adds at a time, so that they stay in the CPU cache."""
-ROW = 4096
+ROW = 16 * 1024
 """The number of squares that `squared_norm` adds in float32 before it continues in float64."""
 NORM_SLACK = 1.01  # far above the factor by which the computed norms of one vector differ between machines
 TINY = 1e-30
@@ -84,9 +84,9 @@ def squared_norm(part: Vector) -> float:
     rows = part[: len(part) // ROW * ROW].reshape(-1, ROW)
     rest = part[len(rows) * ROW :]
     with np.errstate(over="ignore", invalid="ignore"):
-        total = float(np.einsum("i,i->", rest, rest))
+        total = float(np.vecdot(rest, rest))
         if len(rows):
-            total += float(np.einsum("ij,ij->i", rows, rows).sum(dtype=np.float64))
+            total += float(np.vecdot(rows, rows).sum(dtype=np.float64))
     if TINY < total < math.inf:
         return total
     # Squares of float32 values can overflow or underflow float32, but not float64.

@@ -210,3 +210,14 @@ def test_contributions_are_signed_by_their_senders_for_one_state(state: bytes, v
     assert records.find_valid_signers(record, verify, allow_unknown_state=True) == (
         set() if state == b"other" else {peer}
     )
+
+
+def test_a_remembered_signature_is_valid_only_for_its_signer_and_message() -> None:
+    signer, other = NAMES[:2]
+    keys = IdentityKeys(IDENTITIES[signer])
+    signature = keys.sign(b"vote")
+    for _ in range(2):
+        assert keys.verify(signer, b"vote", signature)
+        assert not keys.verify(other, b"vote", signature)
+        assert not keys.verify(signer, b"veto", signature)
+        assert not keys.verify(signer, b"vote", bytes(64))
