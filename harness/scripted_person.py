@@ -1,6 +1,7 @@
 """A script that makes the requests of a host's page, as a person's phone would."""
 
 import asyncio
+import base64
 import contextlib
 import json
 import re
@@ -11,6 +12,7 @@ from typing import Any, Self
 import aiohttp
 
 from hydra_node.datasets import items
+from hydra_node.datasets.audio import SAMPLE_RATE
 from hydra_node.datasets.columns import Column
 from hydra_node.gateway.data.uploads import HEADER
 
@@ -120,3 +122,8 @@ def encode_upload(campaign: Mapping[str, Any], rows: Sequence[items.Cells], prom
         item = items.encode(columns, {column.name: row.get(column.name) for column in columns})
         records.append(HEADER.pack(prompt, len(item)) + item)
     return b"".join(records)
+
+
+def playing_seconds(cells: Sequence[Mapping[str, str]]) -> float:
+    """Return how long it takes to play the recordings in a row that the page shows."""
+    return sum(len(base64.b64decode(each.get("clip", ""))) for each in cells) / (2 * SAMPLE_RATE)

@@ -25,7 +25,7 @@ import numpy as np
 from benchmarks.recording_quality import SPOILED, Spoiling, SpokenClip, spoil
 from benchmarks.support.recording_phone import CLIPS_AT_ONCE, encode_recordings
 from harness import recognizers
-from harness.scripted_person import POLL_SECONDS, ScriptedPerson
+from harness.scripted_person import ScriptedPerson, playing_seconds
 from hydra_node.datasets import audio
 
 CAMPAIGN = 1
@@ -139,9 +139,9 @@ async def listen(link: str, clips: int, notes: Notes, random: np.random.Generato
             verdict = REASONS[fault] if fault else "keep"
             if random.random() < LISTENER_ERROR:
                 verdict = "keep" if fault else "other"
+            await asyncio.sleep(playing_seconds(clip["cells"]))
             await ask("vote", ticket=clip["ticket"], verdict=verdict)
             verdicts[verdict] += 1
-            await asyncio.sleep(POLL_SECONDS)  # the time of listening
     return verdicts
 
 

@@ -1,12 +1,14 @@
 """`Campaign`, the object with which Python code follows a data campaign, submits to it and exports its dataset."""
 
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
-from hydra_node.client.collections import HostedCollection
 from hydra_node.client.datasets import Dataset
 from hydra_node.client.escrow import EscrowHandle
 from hydra_node.client.submissions import Submission
+from hydra_node.client.transcribing import run_resumable
+from hydra_node.collection.parts import RecordingRemovedError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.parsing.frames import InMemoryData, to_frame
 from hydra_node.errors import InvalidOptionError
@@ -147,9 +149,12 @@ def create_campaign(session: Session, request: CampaignRequest, *, wait: bool) -
             session.note(f"taking the prompts as an archive, since {error.what}")
             request = replace(request, archive=str(request.prompts), prompts="", hours=None, items=None)
     extras.require("sponsor")
-    from hydra_node.transcription.collecting import check_archive
+    from hydra_node.transcription.collecting import add_recordings, check_archive
 
-    check_archive([Path(request.archive).expanduser()], request.columns.tier)
+    archive, tiers = Path(request.archive).expanduser(), request.columns.tier
+    check_archive(archive, tiers, session.report)
     collection = open_for_archive(session, request)
-    HostedCollection(session, collection, collection.number).add_recordings(request.archive, tiers=request.columns.tier)
+    if collection.state.texts.removed_at:  # the request is being repeated, perhaps by a page that was killed
+        raise RecordingRemovedError(collection.number)
+    run_resumable(session, partial(add_recordings, collection, [archive], tiers, is_checked=True))
     return Campaign(session, collection.number)

@@ -31,6 +31,14 @@ from hydra_node.errors import HydraError
 from hydra_node.system import filesystem
 
 
+class RecordingRemovedError(HydraError):
+    """Recordings were being added to a collection when one was removed from it, which going on could bring back."""
+
+    def __init__(self, number: int) -> None:
+        what = f"a recording was removed from collection {number} while these were being added"
+        super().__init__(what, remedy="add the others again to that collection")
+
+
 class Part(NamedTuple):
     """A recording that has come without a text, or whose text a listener has corrected.
 
@@ -75,13 +83,13 @@ def add_parts(collection: Collection, entries: Sequence[Archived | Drafted], con
     """Store parts of the organizer's recordings and any drafts of them, with the `contents` of their files by path.
 
     Raises:
-        HydraError: One of the recordings has been removed meanwhile.
+        RecordingRemovedError: One of the recordings has been removed meanwhile.
     """
 
     def store(state: CollectionState) -> Sequence[Entry]:
         for each in entries:
             if isinstance(each, Archived) and each.key in state.texts.removed_at:
-                raise HydraError(f"{each.name} was removed while it was being added", remedy="add the others again")
+                raise RecordingRemovedError(collection.number)
         files.write(collection.path, dict(contents))  # first, so that the record never names a file that is missing
         return entries
 

@@ -14,7 +14,7 @@ import shutil
 import sys
 import time
 import zipfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Annotated, Any, ClassVar
 
@@ -23,6 +23,7 @@ from filelock import FileLock
 
 from hydra_node.client.client import Client
 from hydra_node.client.transcribing import request_for, transcribe
+from hydra_node.collection.parts import RecordingRemovedError
 from hydra_node.dashboard.collections import own_collections
 from hydra_node.dashboard.copies import selection_digest, withdrawal_mark
 from hydra_node.dashboard.view import ChainView
@@ -148,6 +149,16 @@ def uploaded(folder: Path, field: str) -> str:
     return str(entries[0] if len(entries) == 1 else parent)
 
 
+@contextlib.contextmanager
+def erasing_outdated_archive(folder: Path) -> Iterator[None]:
+    """Delete a task's upload `archive` if it may hold a recording that the organizer has removed for good."""
+    try:
+        yield
+    except RecordingRemovedError:
+        filesystem.remove(folder / FILES / "archive")
+        raise
+
+
 class CreateCampaign(PageAction, tag="collect"):
     """The dashboard's action that opens a data campaign, from the fields of the Collect form.
 
@@ -188,7 +199,8 @@ class CreateCampaign(PageAction, tag="collect"):
             consent=self.consent,
             request_id=self.request_id,
         )
-        return {"campaign": client.create_campaign(request).number}
+        with erasing_outdated_archive(folder):
+            return {"campaign": client.create_campaign(request).number}
 
 
 class PlanJob(PageAction, tag="plan"):

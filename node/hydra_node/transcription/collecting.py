@@ -18,6 +18,7 @@ from hydra_node.collection.folder import Collection
 from hydra_node.collection.texts import TextState, clean_text
 from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.datasets import audio
+from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, column_roles, values
 from hydra_node.datasets.readers import parts as time_columns
@@ -26,6 +27,7 @@ from hydra_node.datasets.readers.media import identify_recording
 from hydra_node.datasets.readers.parsing.archives import ARCHIVES, Extractor, explain_read_errors, format_of
 from hydra_node.datasets.readers.parsing.formats import TABLES
 from hydra_node.datasets.readers.sources import open_source
+from hydra_node.datasets.readers.speech.annotation_files import AnnotationFormat, format_by_name
 from hydra_node.events import Busy, Listener, Note, Notice
 from hydra_node.models.exported.ctc_decoding import is_steady
 from hydra_node.models.exported.recognizer import RATE, split_at_pauses
@@ -65,18 +67,29 @@ class _Recordings:
         return replace(new, key=first.key, name=first.name)
 
 
-def check_archive(paths: Sequence[Path], tiers: Sequence[str] = ()) -> None:
-    """Raise InvalidDataError unless some files and folders may hold recordings for `add_recordings`."""
-    plain = [each for each in paths if not (each.is_file() and format_of(each) in (*ARCHIVES, *TABLES))]
-    if plain:
-        _find_sources(plain, tiers, lambda _event: None)
+def check_archive(path: Path, tiers: Sequence[str], report: Listener) -> None:
+    """Warn of the texts in a file or folder that `add_recordings` would not add.
+
+    Raises:
+        InvalidDataError: It has no recording that waits for a text.
+    """
+    if path.is_file() and format_of(path) in TABLES:
+        return
+    with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as scratch:
+        notes: list[object] = []
+        sources = _find_sources([_unpacked(path, scratch)], tiers, notes.append)
+        if not sources:
+            raise InvalidDataError(f"nothing in {path.name} waits for a text: {notes[0]}")
+        _warn_of_texts(sources, tiers, report)
 
 
-def add_recordings(collection: Collection, paths: Sequence[Path], tiers: Sequence[str], report: Listener) -> int:
+def add_recordings(
+    collection: Collection, paths: Sequence[Path], tiers: Sequence[str], report: Listener, *, is_checked: bool = False
+) -> int:
     """Cut the recordings in some files and folders into parts of a collection, and return how many parts are new.
 
     An .eaf file stands for its recording, and its empty segments on some `tiers` become the parts. The texts in a table
-    of recordings become drafts.
+    of recordings become drafts. With `is_checked`, the warnings of `check_archive` are not repeated.
 
     Raises:
         InvalidDataError: There is no recording, or none can be read. One among others is only named in a warning.
@@ -86,6 +99,8 @@ def add_recordings(collection: Collection, paths: Sequence[Path], tiers: Sequenc
         unpacked = [_unpacked(each, scratch) for each in paths]
         plain = [each for each in unpacked if not _add_table(collection, each, scratch, report)]
         sources = _find_sources(plain, tiers, report) if plain else []
+        if not is_checked:
+            _warn_of_texts(sources, tiers, report)
         failures, recordings = [], _Recordings(collection)
         for number, source in enumerate(sources, 1):
             stage = f"cutting {source.name} ({number:,} of {len(sources):,})"
@@ -103,6 +118,22 @@ def add_recordings(collection: Collection, paths: Sequence[Path], tiers: Sequenc
 def _find_sources(paths: Sequence[Path], tiers: Sequence[str], report: Listener) -> list[RecordingSource]:
     nowhere = paths[0].absolute() / ".unwritten"
     return find_sources(paths, nowhere, TranscriptFormat.EAF, tiers, lambda text: report(Note(text)))
+
+
+def _warn_of_texts(sources: Sequence[RecordingSource], tiers: Sequence[str], report: Listener) -> None:
+    """Say that what people have transcribed before stays out of a collection, and so out of a job on that alone."""
+    remedy = "to train on them, give a job your files as well as the collection"
+    if count := sum(read_form(each.original, tiers).text_count for each in sources if each.original):
+        what = f"the collection takes the empty segments of your ELAN files, and not their {pluralize(count, 'text')}"
+        report(Notice(f"warning: {what}; {remedy}"))
+    whole = [each for each in sources if not each.original]
+    beside = (file for folder in {each.recording.parent for each in whole} for file in folder.iterdir())
+    # The second form is that of story.en.srt.
+    named = (file.with_suffix("") for file in beside if format_by_name(file) not in (None, AnnotationFormat.ELAN))
+    annotated = {form for each in named for form in (each, each.with_suffix(""))}
+    if names := [each.name for each in whole if each.recording.with_suffix("") in annotated]:
+        what = f"the collection does not take the TextGrid or subtitles of {abbreviate(names)}"
+        report(Notice(f"warning: {what}, so people will write those recordings down anew"))
 
 
 def _unpacked(path: Path, scratch: Path) -> Path:

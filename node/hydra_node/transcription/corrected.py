@@ -19,8 +19,8 @@ from hydra_node.ipfs.atomic_files import atomic_create
 from hydra_node.transcription import TranscriptFormat, Utterance, formats
 from hydra_node.transcription.elan_filling import ElanForm, media_link
 
-WRITTEN_TIER, ACCEPTED_TIER = "transcript", f"accepted {drafts.TIER}"
-_TIERS = {TextState.WRITTEN: WRITTEN_TIER, TextState.ACCEPTED: ACCEPTED_TIER}
+WRITTEN_TIER = "transcript"
+_TIERS = {TextState.WRITTEN: WRITTEN_TIER, TextState.ACCEPTED: drafts.ACCEPTED_TIER}
 
 
 def write_transcripts(collection: Collection, out: Path, form: TranscriptFormat) -> list[Path]:
@@ -100,4 +100,4 @@ def _filled(recording: Archived, texts: TextBook) -> bytes:
     }
     written = {gap for gap in by_gap if states[gap] == {TextState.WRITTEN}}
     tiers = list(dict.fromkeys(tier for tier, _ in by_gap))
-    return ElanForm(recording.document, tiers).filled(checked, None, written)
+    return ElanForm(recording.document, tiers).filled(checked, None, written, label=drafts.ACCEPTED_TIER)

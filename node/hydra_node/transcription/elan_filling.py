@@ -2,6 +2,7 @@
 
 import mimetypes
 import os
+from collections import defaultdict
 from collections.abc import Container, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -12,6 +13,9 @@ from hydra_node.datasets.annotations.tiers import TierRole
 from hydra_node.transcription.formats import add_annotation, to_xml
 
 _LAST_ID = "lastUsedAnnotationId"
+_ASSOCIATION = "Symbolic_Association"
+# The order in which ELAN's schema wants the elements of a document.
+_ORDER = ("LICENSE", "HEADER", "TIME_ORDER", "TIER", "LINGUISTIC_TYPE", "LOCALE", "LANGUAGE", "CONSTRAINT")
 
 
 class Gap(NamedTuple):
@@ -32,6 +36,7 @@ class ElanForm:
     Attributes:
         annotations: The file's tiers and recordings.
         gaps: The empty segments of each tier that is to be filled, in order.
+        text_count: The number of texts that people have written on such tiers.
     """
 
     def __init__(self, text: str, wanted: Sequence[str] = ()) -> None:
@@ -40,11 +45,13 @@ class ElanForm:
         self._root = elan.parse_xml(text)
         self._tiers = {each.get("TIER_ID", ""): each for each in self._root.iter("TIER")}
         self._spans = elan.find_spans(self._root)
-        self.gaps = {name: found for name in self._choose(wanted) if (found := sorted(self._find_gaps(name)))}
+        chosen = self._choose(wanted)
+        self.gaps = {name: found for name in chosen if (found := sorted(self._find_gaps(name)))}
+        self.text_count = sum(len(tiers.spoken(each)) for each in self.annotations.tiers if each.name in chosen)
 
     def _choose(self, wanted: Sequence[str]) -> list[str]:
         if wanted:
-            return [name for name in self._tiers if any(tiers.is_named(name, each) for each in wanted)]
+            return [tier.name for tier in self.annotations.tiers if any(tiers.is_named(tier.name, w) for w in wanted)]
         roles = {tier.name: tiers.role_of(tier) for tier in self.annotations.tiers}
         named = [name for name, role in roles.items() if role is TierRole.TRANSCRIPT]
         # A tier below another, whose name says nothing, is as likely to be meant for a translation.
@@ -61,7 +68,7 @@ class ElanForm:
         own = self._tiers[name].findall("ANNOTATION/*")
         empty = [each for each in own if not each.findtext("ANNOTATION_VALUE", "").strip()]
         kind = self._tiers[name].get("LINGUISTIC_TYPE_REF")
-        associated = self._root.iterfind("LINGUISTIC_TYPE[@CONSTRAINTS='Symbolic_Association']")
+        associated = self._root.iterfind(f"LINGUISTIC_TYPE[@CONSTRAINTS='{_ASSOCIATION}']")
         if self._parent(name) in self._tiers and kind in (each.get("LINGUISTIC_TYPE_ID") for each in associated):
             # ELAN creates such an annotation only when somebody types into it, so its parent stands for it.
             taken = {each.get("ANNOTATION_REF") for each in own}
@@ -79,6 +86,8 @@ class ElanForm:
         texts: Mapping[tuple[str, str], str],
         moved: tuple[Path, Path] | None,
         written: Container[tuple[str, str]] = (),
+        *,
+        label: str = drafts.TIER,
     ) -> bytes:
         """Return the file with the drafts in its gaps. Call this once.
 
@@ -86,13 +95,14 @@ class ElanForm:
             texts: The draft for each gap, by its tier and its name.
             moved: The folder of the original and that of the copy, if the copy is to find the recordings from there.
             written: The gaps whose texts people have written, and which are therefore not marked as drafts.
+            label: Begins the name of the new tier that repeats, and so marks, the drafts of the tier above it.
         """
         header = self._root.find("HEADER")
         assert header is not None, "a file without one names no units"
         names = {each.get("ANNOTATION_ID", ""): each for each in self._root.iterfind("TIER/ANNOTATION/*")}
         own = {(tier, each.get("ANNOTATION_ID")) for tier in self.gaps for each in self._tiers[tier].iter()}
         count = max((int(name[1:]) for name in names if name[1:].isdecimal()), default=0)
-        marks = []
+        marked = defaultdict[str, dict[str, str]](dict)
         for (tier, name), text in texts.items():
             if not text:
                 continue
@@ -103,15 +113,36 @@ class ElanForm:
                 target = f"a{count}"
                 value = add_annotation(self._tiers[tier], target, {"ANNOTATION_REF": name})
             value.text = text
-            marks += [] if (tier, name) in written else [drafts.mark(tier, target, text)]
-        earlier = _child(header, "PROPERTY", NAME=drafts.PROPERTY)
-        earlier.text = " ".join([*(earlier.text or "").split(), *marks])
+            if (tier, name) not in written:
+                marked[tier][target] = text
+        for tier, found in marked.items():
+            below = self._add_marking_tier(f"{label} {tier}", tier)
+            for target, text in found.items():
+                count += 1
+                add_annotation(below, f"a{count}", {"ANNOTATION_REF": target}).text = text
         _child(header, "PROPERTY", NAME=_LAST_ID).text = str(count)
         for link in header.iterfind("*[@RELATIVE_MEDIA_URL]") if moved else ():
             assert moved is not None
             recording = moved[0] / elan.local_path(link.attrib["RELATIVE_MEDIA_URL"])
             link.set("RELATIVE_MEDIA_URL", relative_url(recording, moved[1]))
         return to_xml(self._root)
+
+    def _add_marking_tier(self, name: str, parent: str) -> Element:
+        while name in self._tiers:  # the file has been filled before
+            name += "+"
+        if self._root.find(f"LINGUISTIC_TYPE[@LINGUISTIC_TYPE_ID='{drafts.MARKING_TYPE}']") is None:
+            rules = {"CONSTRAINTS": _ASSOCIATION, "TIME_ALIGNABLE": "false", "GRAPHIC_REFERENCES": "false"}
+            self._insert(Element("LINGUISTIC_TYPE", rules, LINGUISTIC_TYPE_ID=drafts.MARKING_TYPE))
+        if self._root.find(f"CONSTRAINT[@STEREOTYPE='{_ASSOCIATION}']") is None:
+            self._insert(Element("CONSTRAINT", STEREOTYPE=_ASSOCIATION, DESCRIPTION=_ASSOCIATION))
+        about = {"LINGUISTIC_TYPE_REF": drafts.MARKING_TYPE, "PARENT_REF": parent, "ANNOTATOR": "Hydra"}
+        self._tiers[name] = Element("TIER", about, TIER_ID=name)
+        self._insert(self._tiers[name])
+        return self._tiers[name]
+
+    def _insert(self, element: Element) -> None:
+        earlier = _ORDER[: _ORDER.index(element.tag) + 1]
+        self._root.insert(max(place for place, each in enumerate(self._root, 1) if each.tag in earlier), element)
 
 
 def media_link(recording: Path, folder: Path | None) -> dict[str, str]:

@@ -89,7 +89,7 @@ def _to_fill(source: RecordingSource, document: ElanForm, note: Callable[[str], 
     """Return the source for an .eaf file, unless that has nothing to fill."""
     if not document.gaps:
         advice = "name another tier with --tier, or for a new draft only the recording"
-        note(f"{source.name} has no empty segment in its transcript; {advice}")
+        note(f"left out {source.name}, which has no empty segment in its transcript; {advice}")
         return []
     if source.target == source.original:
         raise InvalidDataError(f"a filled copy would replace {source.name}", remedy="name another folder as --out")

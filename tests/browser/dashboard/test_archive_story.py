@@ -191,5 +191,9 @@ def test_an_archive_is_drafted_corrected_and_trained_on(tmp_path: Path, monkeypa
         chidi.get_by_role("button", name="Yes, withdraw it").tap()
         wait_for(lambda: owner.collection(PICTURES).summary().withdrawn_items)
         assert owner.collection(PICTURES).parts() == [] and not holds(home / "host/collections", "described secret")
+        owner.collection(PICTURES).close()
+        expect(ada.locator("#data")).to_be_hidden(timeout=TIMEOUT_MS)
+        expect(ada.locator("#writing")).to_be_visible()
+        expect(ada.locator("#data-note")).to_be_empty()
         assert [each.page_errors() for each in (ada, bola, chidi)] == [[]] * 3
         assert sorted(texts_of(owner, 4)) == sorted([*texts_of(owner, 1), accepted, "bola oso", "mɛ wá ngɔ"])

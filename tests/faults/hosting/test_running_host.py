@@ -58,8 +58,7 @@ class Schedule:
         review = self.host.owner.collection(1).review()
         text = self.texts[group.thanked[corrected][0]] = f"correction {len(self.texts)}"
         review.correct(review.submissions()[-1].number, 0, text)
-        ticket = wait_for(lambda: group.ask(listener, "/listening", {"action": "listen", "campaign": 1}).get("ticket"))
-        group.ask(listener, "/listening", {"action": "vote", "campaign": 1, "ticket": ticket, "verdict": "keep"})
+        group.keep_clip(listener)
 
     def kill(self):
         host = psutil.Process(self.network.status().pid)

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import csv
 import json
+import time
 import wave
 import zipfile
 from dataclasses import dataclass, field
@@ -11,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.scripted_person import PageRefusedError, ScriptedPerson, encode_upload
+from harness.scripted_person import PageRefusedError, ScriptedPerson, encode_upload, playing_seconds
 from hydra_node import CampaignRequest, Client, Config, HostedNetwork, HydraError
 from hydra_node.datasets import audio, items
 from hydra_node.ipfs.ipld import unixfs
@@ -41,6 +42,12 @@ class Group:
                 return await person.ask(path, body if body is None else json.dumps(body).encode(), **query)
 
         return asyncio.run(ask())
+
+    def keep_clip(self, name):
+        """Let a person listen to the next clip, and vote to keep it."""
+        clip = wait_for(lambda: self.ask(name, "/listening", {"action": "listen", "campaign": 1}))
+        time.sleep(playing_seconds(clip["cells"]))
+        self.ask(name, "/listening", {"action": "vote", "campaign": 1, "ticket": clip["ticket"], "verdict": "keep"})
 
     def give(self, *names, until=None):
         """Let each of these people send two clips, and return the commitments."""
@@ -126,8 +133,7 @@ def test_clips_votes_and_decisions_outlast_the_databases_and_the_machine(group, 
     review = group.review(3)
     review.correct(1, 0, "the right words")
     review.drop(2, [0])
-    ticket = wait_for(lambda: group.ask("Chidi", "/listening", {"action": "listen", "campaign": 1}).get("ticket"))
-    group.ask("Chidi", "/listening", {"action": "vote", "campaign": 1, "ticket": ticket, "verdict": "keep"})
+    group.keep_clip("Chidi")
     assert group.pull().keys() == group.clips() - {group.thanked[bola][0]}
 
     gone = group.thanked[chidi][0]

@@ -15,7 +15,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.splitting import split_dataset
 from hydra_node.models.speech.written_texts import is_written_text
-from hydra_node.roles.sponsor.jobs.planning.drafting import gather
+from hydra_node.roles.sponsor.jobs.planning.drafting import gather, warn_of_recordings
 from tests.support.annotations import clock, eaf, srt, textgrid
 from tests.support.ipfs.datasets import Memory, create, picture, write_files
 from tests.support.recordings import recording
@@ -324,3 +324,11 @@ def test_single_clips_do_not_count_as_further_recordings(tmp_path):
     listed = "file_name,text\n" + "".join(f"{name},clip {name[0]}\n" for name in clips)
     data, _ = gathered(sessions(tmp_path / "a", 4, 1), write_files(tmp_path / "b", {"metadata.csv": listed, **clips}))
     assert "recordings that were also trained on" in split_dataset(data, None).caveat
+
+
+def test_a_job_warns_once_that_voices_identify_their_speakers(tmp_path):
+    ipfs, lines = Memory(), []
+    sources = {name: str(sessions(tmp_path / name, 1, 2)) for name in "ab"}
+    cid = gather(ipfs, sources, ReadOptions(), license_name="none", report=lines.append, pseudonyms=Pseudonyms())
+    warn_of_recordings(ipfs, cid, lines.append, is_hosted=True)
+    assert sum(audio.VOICE_WARNING in str(each) for each in lines) == 1

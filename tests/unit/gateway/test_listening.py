@@ -1,6 +1,7 @@
 """Listeners on a host's page: who hears what, what votes decide, and how they travel to the sponsor."""
 
 import csv
+import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -289,6 +290,7 @@ class Page:
 @pytest.fixture
 def page(campaign: Campaign, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Page]:
     monkeypatch.setattr(listening, "job_state", lambda *_: SimpleNamespace(ended_at=0))
+    monkeypatch.setattr(listening, "time", SimpleNamespace(time=lambda: math.inf))  # every clip has had time to play
     host = Mock(ipfs=Mock(cat=lambda cid, *_, **__: items.pack(campaign.delivery.read(str(cid)))))
     with PeopleStore.opened(tmp_path / "people.sqlite") as book:
         yield Page(campaign, listening.ListeningApi(host, Mock(history=campaign.history), campaign.page, book), book)
@@ -309,6 +311,20 @@ def test_only_the_confirmed_hear_a_clip_and_learn_no_name(page: Page, monkeypatc
     monkeypatch.setattr(listening, "job_state", lambda *_: SimpleNamespace(ended_at=1))
     with pytest.raises(HydraError, match="until the campaign ends"):
         page.ask(confirmed, "listen")
+
+
+def test_a_vote_counts_only_once_the_clip_has_had_time_to_play(page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
+    ada, bo = page.join("Ada"), page.join("Bo")
+    tickets = [page.ask(each, "listen")["ticket"] for each in (ada, bo)]
+    page.campaign.page.write("UPDATE votes SET assigned_at = 100", [()])
+    monkeypatch.setattr(listening, "time", SimpleNamespace(time=lambda: 100.8))  # the clip lasts a second
+    for verdict in ("keep", "other"):
+        with pytest.raises(HydraError, match="First play"):
+            page.ask(ada, "vote", ticket=tickets[0], verdict=verdict)
+    page.ask(bo, "vote", ticket=tickets[1], verdict="skip")
+    monkeypatch.setattr(listening, "time", SimpleNamespace(time=lambda: 101))
+    page.ask(ada, "vote", ticket=tickets[0], verdict="keep")
+    assert sorted(row["verdict"] for row in page.campaign.page.read("SELECT verdict FROM votes")) == ["keep", "skip"]
 
 
 def test_a_new_link_is_no_second_vote_and_a_removal_discards_the_first(page: Page) -> None:

@@ -187,6 +187,7 @@ async def test_an_answer_is_heard_only_by_others_while_it_is_checked_kept_and_no
 def listened(page, monkeypatch):
     """Return the clip of the sentence "read", and a function that asks the page for a listener."""
     monkeypatch.setattr(listening, "job_state", lambda *_: SimpleNamespace(ended_at=0))
+    monkeypatch.setattr(listening, "time", SimpleNamespace(time=lambda: time.time() + 1))  # the clip has been played
     upload, _ = give(page.collection, "read", page.book.named("Chidi").account)
     finding = ItemFindings(advice="", clip='{"seconds": 1}')
     page.collection.record(lambda _: [Assessed(upload=upload.number, items=(finding,), is_checked=True)])

@@ -14,10 +14,12 @@ from praatio import textgrid
 from hydra_node import Client, Config, HydraError
 from hydra_node.dashboard import actions
 from hydra_node.datasets import importing, sharded
+from hydra_node.datasets.annotations import elan
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.models.speech.alignment import Word
 from hydra_node.models.speech.recognizers import Drafter
 from hydra_node.transcription import archive, pieces
+from tests.support.annotations import eaf
 from tests.support.ipfs.datasets import Memory
 from tests.support.recordings import recording, speak
 
@@ -190,8 +192,24 @@ def test_empty_segments_are_filled_in_a_copy_and_count_as_data_only_once_correct
     assert texts_read(tmp_path / "in") == ["my own words"]
     original.write_bytes(file.read_bytes().replace("=ẹ".encode(), b"e", 1))
     assert len(texts_read(tmp_path / "in")) == 2
-    original.write_bytes(file.read_bytes().replace(b'"tx@Ann"', b'"text@Ann"'))
+    assert [each[2] for each in document.get_annotation_data_for_tier("draft tx@Ann")] == [TEXT, TEXT]
+    document.remove_tier("draft tx@Ann")
+    document.to_file(str(original))
     assert len(texts_read(tmp_path / "in")) == 3
+
+
+def test_a_file_of_an_older_elan_finds_its_recording_and_keeps_its_order(transcribe, tmp_path):
+    document = eaf({"name": "tx", "texts": [(1, 3, "")]}, media=["old.wav"])
+    relative = document.replace("TIME_ORIGIN", 'RELATIVE_MEDIA_URL="file:/../in/story.wav" TIME_ORIGIN')
+    rest = '<LINGUISTIC_TYPE LINGUISTIC_TYPE_ID="default-lt"/><LOCALE LANGUAGE_CODE="en"/><CONTROLLED_VOCABULARY/>'
+    (tmp_path / "texts").mkdir()
+    (tmp_path / "texts/a.eaf").write_text(relative.replace("</ANNOTATION_DOC", f"{rest}</ANNOTATION_DOC"))
+    [file] = transcribe("texts")
+    root = elan.parse_xml(file.read_text(encoding="utf-8"))
+    assert root.find("HEADER/MEDIA_DESCRIPTOR").get("RELATIVE_MEDIA_URL") == "../in/story.wav"
+    assert [each.tag for each in root][2:] == [
+        *["TIER"] * 2, *["LINGUISTIC_TYPE"] * 2, "LOCALE", "CONSTRAINT", "CONTROLLED_VOCABULARY"
+    ]  # fmt: skip
 
 
 @pytest.mark.parametrize("form", ["eaf", "textgrid", "srt", "vtt", "csv", "txt"])

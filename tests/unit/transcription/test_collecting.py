@@ -9,9 +9,10 @@ import pysubs2
 import pytest
 from praatio import textgrid
 
-from hydra_node import Client, Config, HydraError
+from hydra_node import CampaignRequest, Client, Config, HydraError
 from hydra_node.collection import parts
 from hydra_node.collection.texts import TextState
+from hydra_node.dashboard.actions import CreateCampaign
 from hydra_node.dashboard.transcripts.actions import AddRecordings
 from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.readers import ReadOptions
@@ -20,6 +21,7 @@ from hydra_node.evaluation.holdout import Holdout, HoldoutRows, open_holdout
 from hydra_node.models.speech.alignment import Word
 from hydra_node.models.speech.recognizers import Drafter
 from hydra_node.transcription import archive, collecting
+from tests.support.annotations import eaf, srt
 from tests.support.collections import create, give, holds
 from tests.support.ipfs.datasets import Memory, write_files
 from tests.support.recordings import recording, speak
@@ -102,6 +104,42 @@ def test_the_page_brings_back_no_removed_recording_when_it_resumes_an_upload(cli
     assert not collection.parts() and not upload.exists()
 
 
+@pytest.fixture
+def reopened(stored, monkeypatch):
+    """Let each request for an archive find the collection that it has opened before."""
+    monkeypatch.setattr("hydra_node.roles.sponsor.campaigns.create.open_for_archive", lambda *_: stored)
+
+
+def test_the_page_brings_back_no_removed_recording_when_it_resumes_a_new_collection(client, reopened, tmp_path):
+    upload, action = tmp_path / "task/files/archive", CreateCampaign(license="CC0-1.0", consent="")
+    shutil.copytree(tmp_path / "in", upload)
+    assert action.run(client, tmp_path / "task") == {"campaign": 1}
+    client.collection(1).remove_recording("story.wav")
+    with pytest.raises(HydraError, match="add the others again"):
+        action.run(client, tmp_path / "task")
+    assert not client.collection(1).parts() and not upload.exists()
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+def test_the_texts_that_a_collection_does_not_take_are_named_once(client, reopened, tmp_path, events, is_new):
+    document = eaf({"name": "tx", "texts": [(1, 3, "one"), (13, 15, ""), (25, 27, "two")]})
+    other = {"market.wav": recording(speak(1)), "market.en.srt": srt([(0, 1, "three")]), "new.wav": recording(speak(2))}
+    write_files(tmp_path / "in", {"day 1/story.eaf": document, **other})
+    archive = shutil.make_archive(str(tmp_path / "all"), "zip", tmp_path / "in")
+    if is_new:
+        client.create_campaign(CampaignRequest(archive=archive))
+    else:
+        client.collection(1).add_recordings(archive)
+    first, second = (str(each) for each in events if "warning" in str(each))
+    assert "not their 2 texts; to train on them" in first and "subtitles of market.wav, so" in second
+
+
+def test_no_collection_is_opened_for_an_archive_that_is_all_transcribed(client, tmp_path):
+    write_files(tmp_path / "in", {"day 1/story.eaf": eaf({"name": "tx", "texts": [(1, 3, "one")]})})
+    with pytest.raises(HydraError, match=r"nothing in in waits for a text.*no empty segment"):
+        client.create_campaign(CampaignRequest(archive=tmp_path / "in"))
+
+
 def test_an_accepted_draft_is_never_tested_on(corrected, client, tmp_path):
     pull(client, tmp_path / "out")
     holdout = Holdout(str(tmp_path / "out"), (), ReadOptions(split="all"))
@@ -170,8 +208,11 @@ def test_an_elan_file_comes_back_with_only_its_checked_gaps_filled(client, store
 
     texts = [each[2] for each in sorted(pympi.Eaf(str(file)).get_annotation_data_for_tier("tx@Ann"))]
     assert texts == ["mine", "theirs", "a guess", "", ""]
+    marked = pympi.Eaf(str(file)).get_annotation_data_for_tier("accepted draft tx@Ann")
+    assert [each[:3] for each in marked] == [(25_000, 26_700, "a guess")]
     (file.with_suffix(".wav")).hardlink_to(tmp_path / "in/day 1/story.wav")
     assert [row["text"] for row in read_again(tmp_path / "out")] == ["mine", "theirs"]
+    assert [row["text"] for row in read_again(tmp_path / "out", tier=("*@Ann",))] == ["mine", "theirs"]
     assert pull(client, tmp_path / "data")["theirs"]["speaker_id"].startswith("person-")
     assert not holds(tmp_path / "data", "Ann")
 

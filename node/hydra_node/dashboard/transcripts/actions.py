@@ -5,7 +5,17 @@ from pathlib import Path
 from typing import Any
 
 from hydra_node.client.client import Client
-from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, Number, PageAction, pack_download, uploaded
+from hydra_node.collection.parts import RecordingRemovedError
+from hydra_node.dashboard.actions import (
+    DRAFT,
+    FILES,
+    OUTPUT,
+    Number,
+    PageAction,
+    erasing_outdated_archive,
+    pack_download,
+    uploaded,
+)
 from hydra_node.errors import HydraError
 from hydra_node.roles.participant.own_host import readable_collections
 from hydra_node.roles.sponsor.retraining import request_again
@@ -34,12 +44,12 @@ class AddRecordings(_OnOneCollection, tag="recordings"):
         tiers = [each.strip() for each in self.tier.split(",") if each.strip()]
         added, upload = 0, folder / FILES / "archive"
         if archive:
-            # An interrupted action runs again, and must not bring back a recording that has been removed since.
-            is_outdated = _last_removal(client, self.number) > upload.stat().st_mtime
-            added = 0 if is_outdated else collection.add_recordings(archive, tiers=tiers)
+            with erasing_outdated_archive(folder):
+                # An interrupted action runs again, and must not bring back a recording that has been removed since.
+                if _last_removal(client, self.number) > upload.stat().st_mtime:
+                    raise RecordingRemovedError(self.number)
+                added = collection.add_recordings(archive, tiers=tiers)
             filesystem.remove(upload)
-            if is_outdated:
-                raise HydraError("a recording was removed while these were being added", remedy="add the others again")
         return {"added": added, "drafted": collection.draft(client.job(self.model)) if self.model else 0}
 
 

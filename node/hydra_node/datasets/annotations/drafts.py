@@ -1,23 +1,18 @@
 """Recognize the drafts that Hydra has written, so that none is trained on as if a person had written it.
 
-A tier of drafts has `draft` in its name. Drafts that fill a person's own tier of ELAN are listed in the file's header,
-and count as that person's once they are changed, or the tier is renamed. Subtitles have no place for such a mark, so
+A tier of drafts has `draft` in its name. A draft that fills a person's own tier of ELAN is repeated on a tier below,
+where the person sees it, and counts as that person's once the two differ. Subtitles have no place for such a mark, so
 their digests are listed in a hidden file beside them.
 """
 
 import hashlib
-import json
 from pathlib import Path
 
 TIER = "draft"
-PROPERTY = "hydra-drafts"
-"""The name of the property in an ELAN file's header that lists a `mark` for each draft."""
+ACCEPTED_TIER = f"accepted {TIER}"
+MARKING_TYPE = "hydra-draft"
+"""The type of the tiers in an ELAN file that repeat the drafts in their parents."""
 _LIST_FILE = ".hydra-drafts"
-
-
-def mark(tier: str, annotation: str, text: str) -> str:
-    """Return a word that stands for a `text` in the annotation with this ID on a tier."""
-    return _digest(json.dumps([tier, annotation, text]).encode())
 
 
 def record_file(file: Path, content: bytes) -> None:

@@ -42,11 +42,14 @@ def parse(text: str) -> Annotations:
     root = parse_xml(text)
     elements = {each.get("TIER_ID", ""): each for each in root.iter("TIER")}
     spans = find_spans(root)
-    marks = set(root.findtext(f"HEADER/PROPERTY[@NAME='{drafts.PROPERTY}']", "").split())
+    marking = root.iterfind(f"TIER[@LINGUISTIC_TYPE_REF='{drafts.MARKING_TYPE}']/ANNOTATION/*")
+    marks = {(each.get("ANNOTATION_REF", ""), _text(each)) for each in marking if _text(each)}
     listed = {each.get("LINGUISTIC_TYPE_ID") for each in root.iterfind("LINGUISTIC_TYPE[@CONTROLLED_VOCABULARY_REF]")}
     found = []
     for name, element in elements.items():
         kind = element.get("LINGUISTIC_TYPE_REF", "")
+        if kind == drafts.MARKING_TYPE:
+            continue
         unchecked = _erase_drafts(element, marks) if marks else 0
         texts = _texts_by_span(element, spans)
         untimed = len(list(filter(None, texts.pop(None, ()))))
@@ -57,11 +60,10 @@ def parse(text: str) -> Annotations:
     return Annotations(found, list(_media(root)))
 
 
-def _erase_drafts(tier: "Element", marks: Container[str]) -> int:
-    """Empty those annotations of a tier that are still as Hydra has drafted them, and return their number."""
-    values = ((_id(each), value) for each in tier.iterfind("ANNOTATION/*") for value in each.iter("ANNOTATION_VALUE"))
-    name = tier.get("TIER_ID", "")
-    found = [value for each, value in values if drafts.mark(name, each, value.text or "") in marks]
+def _erase_drafts(tier: "Element", marks: Container[tuple[str, str]]) -> int:
+    """Empty those annotations of a tier whose ID and text are among the `marks`, and return their number."""
+    drafted = (each for each in tier.iterfind("ANNOTATION/*") if (_id(each), _text(each)) in marks)
+    found = [value for each in drafted for value in each.iter("ANNOTATION_VALUE")]
     for value in found:
         value.clear()
     return len(found)
@@ -120,7 +122,7 @@ def _texts_by_span(tier: "Element", spans: Mapping[str, _Span]) -> dict[_Span | 
     """Group the texts of a tier by their stretch, each group in the order of speaking."""
     texts: dict[_Span | None, list[str]] = defaultdict(list)
     for annotation in _in_order(tier.findall("ANNOTATION/*")):
-        texts[spans.get(_id(annotation))].append(annotation.findtext("ANNOTATION_VALUE", "").strip())
+        texts[spans.get(_id(annotation))].append(_text(annotation))
     return texts
 
 
@@ -145,6 +147,10 @@ def speaker_of(name: str, elements: Mapping[str, "Element"]) -> str:
     participants = (tiers.as_speaker(elements[each].get("PARTICIPANT", "")) for each in line)
     named = [each for each in line if "@" in each] or line[::-1]
     return next(filter(None, participants), "") or next(filter(None, map(tiers.speaker_in, named)), "")
+
+
+def _text(annotation: "Element") -> str:
+    return one_line(annotation.findtext("ANNOTATION_VALUE", ""))
 
 
 def _id(annotation: "Element") -> str:

@@ -8,6 +8,7 @@ that the collection stores like any other, and which the next listener is shown.
 """
 
 import asyncio
+import time
 from enum import StrEnum, auto
 from typing import Annotated, Any, NamedTuple
 
@@ -27,7 +28,7 @@ from hydra_node.gateway.data.campaigns import MAX_WORKERS, PROMPT_SIDE
 from hydra_node.gateway.data.previews import preview_row
 from hydra_node.gateway.people.access import person_of, reload_person
 from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
-from hydra_node.gateway.people.writing import special_letters
+from hydra_node.gateway.people.writing import PLAY_FIRST, special_letters
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import download_policy, policy_source
 from hydra_node.roles.sponsor import rounds
@@ -120,14 +121,7 @@ class ListeningApi:
             raise HydraError("only people whom the organizer has confirmed can listen, until the campaign ends")
         listener = votes.ClipListener(asked.campaign, person.account)
         if asked.action is _Action.VOTE:
-            held = votes.held_clip(self._ledger, listener)
-            verdict = asked.verdict
-            if collection and held and held.ticket == asked.ticket:
-                if verdict is ItemVerdict.KEEP and asked.text is not None:
-                    _correct(collection, held, person.account, asked.text)
-                elif verdict is ItemVerdict.WRONG_WORDS and _dispute_correction(collection, held, person.account):
-                    verdict = ItemVerdict.SKIP
-            votes.cast_vote(self._ledger, listener, asked.ticket, verdict)
+            self._vote(collection, listener, asked)
             return {}
         intake.add_withdrawals(self._ledger, self._client.history, asked.campaign)
         clip = votes.assign_clip(self._ledger, listener)
@@ -144,6 +138,18 @@ class ListeningApi:
             correctable = {"text": cells[read.column], "letters": special_letters(collection)}
         # A preview omits the columns of groups, such as the speaker's name.
         return {"ticket": clip.ticket, "cells": preview_row(delivery.columns, cells, PROMPT_SIDE)} | correctable
+
+    def _vote(self, collection: Collection | None, listener: votes.ClipListener, asked: _Request) -> None:
+        held = votes.held_clip(self._ledger, listener)
+        verdict = asked.verdict
+        if verdict is not ItemVerdict.SKIP and time.time() < votes.earliest_vote(self._ledger, listener, asked.ticket):
+            raise HydraError(PLAY_FIRST)
+        if collection and held and held.ticket == asked.ticket:
+            if verdict is ItemVerdict.KEEP and asked.text is not None:
+                _correct(collection, held, listener.account, asked.text)
+            elif verdict is ItemVerdict.WRONG_WORDS and _dispute_correction(collection, held, listener.account):
+                verdict = ItemVerdict.SKIP
+        votes.cast_vote(self._ledger, listener, asked.ticket, verdict)
 
 
 class _ReadClip(NamedTuple):

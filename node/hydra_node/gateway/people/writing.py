@@ -34,7 +34,7 @@ from hydra_node.roles.sponsor.campaigns.review import intake
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.campaigns.review.recording import upload_of
 from hydra_node.roles.sponsor.campaigns.review.submissions import IN_DATASET
-from hydra_node.roles.sponsor.campaigns.review.votes import MAX_DAILY_CLIPS, MAX_DAILY_SKIPS
+from hydra_node.roles.sponsor.campaigns.review.votes import MAX_DAILY_CLIPS, MAX_DAILY_SKIPS, PLAYED_SHARE
 from hydra_node.roles.sponsor.rounds import has_nothing_to_score
 from hydra_node.web.server import read_json
 
@@ -43,8 +43,8 @@ SECOND_HEARING_EVERY = 5
 RESERVED_SECONDS = 900
 """For how long a part that one person has been given goes to nobody else."""
 MAX_LETTERS = 40
+PLAY_FIRST = "First play the recording to its end."
 _MANY_SKIPS = 3  # after which a part comes last, since the least certain ones are often unintelligible
-_PLAYED_SHARE = 0.9  # of a part's length, since clocks differ
 _DAY_SECONDS = 86_400
 _SAMPLED_TEXTS = 2000  # of each kind, in which the letters are counted
 _KEPT = "SELECT contributor, commitment, item FROM reviewed WHERE campaign = ? AND state IN (?, ?) AND NOT is_withdrawn"
@@ -132,7 +132,7 @@ class WritingApi:
                 self._damaged.add(held.clip)
                 continue
             transcript = collection.state.texts.of(held.clip)
-            valid_from = int(1000 * (held.since + _PLAYED_SHARE * len(sound) / audio.SAMPLE_RATE))
+            valid_from = int(1000 * (held.since + PLAYED_SHARE * len(sound) / audio.SAMPLE_RATE))
             return {
                 "ticket": _ticket(person, collection, held.clip, valid_from),
                 "clip": base64.b64encode(audio.to_bytes(sound)).decode(),
@@ -185,7 +185,7 @@ class WritingApi:
         if not hmac.compare_digest(asked.ticket.encode(), expected.encode()) or age > _DAY_SECONDS:
             raise web.HTTPGone(text="This recording is no longer waiting for your answer.")
         if age < 0 and asked.text is not None:
-            raise web.HTTPBadRequest(text="First play the recording to its end.")
+            raise web.HTTPBadRequest(text=PLAY_FIRST)
         if clip not in collection.state.clips():
             raise web.HTTPGone(text="This recording has been withdrawn.")
         # A phone whose answer was lost sends it again. Anything else would let one ticket fill the record.

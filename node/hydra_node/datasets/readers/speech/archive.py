@@ -32,7 +32,7 @@ _NO_TRANSCRIPT = "without a transcript; see --tier"
 _TOO_LONG = f"longer than {audio.MAX_SECONDS} seconds"
 _UNCHECKED = "that are as Hydra has drafted them"
 _REMEDIES = {
-    _UNCHECKED: "once a person has checked those, rename their tier",
+    _UNCHECKED: "once a person has checked those, delete their copies on the tier of drafts below",
     _NO_RECORDING: "put the recordings and their annotations into one folder, under the same names, and choose that",
     _TOO_LONG: "divide them at pauses in the program that made them, or add a tier with the times of their words; "
     "a job whose --model is an earlier export of the default speech model cuts them itself",

@@ -85,7 +85,7 @@ export class Form {
     this.chain = chain;
     this._campaigns = campaigns;
     const none = t("No campaign is collecting data right now. New work appears here by itself.");
-    at("data-note").textContent = campaigns.length ? "" : none;
+    at("data-note").textContent = campaigns.length || !at("writing").hidden ? "" : none;
     at("data").hidden = !campaigns.length;
     this._fillMenu();
     const invited = campaigns.findIndex((each) => each.number === this._invitedTo);

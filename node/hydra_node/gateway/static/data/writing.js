@@ -25,6 +25,7 @@ export async function refreshWriting() {
   const menu = field("writing-collection");
   const numbers = collections.map((each) => each.number).join();
   at("writing").hidden = collections.length === 0;
+  if (collections.length) at("data-note").textContent = ""; // it would say that there is no work
   menu.hidden = collections.length < 2;
   showCount(written);
   if (numbers === menu.dataset.numbers) return; // replacing the options would close a menu that is open

@@ -41,6 +41,8 @@ MAX_DAILY_SKIPS = 200
 
 It is lower than `MAX_DAILY_CLIPS`, because the sponsor sees a person's votes, but would not notice skips.
 """
+PLAYED_SHARE = 0.9
+"""The share of a recording's length that must pass before a person can judge it. It is below 1, since clocks differ."""
 _DAY_SECONDS = 86_400
 _HELD_CLIP = """SELECT ticket, payload, item FROM votes CROSS JOIN submissions USING (campaign, submission)
 WHERE campaign = ? AND listener = ? AND verdict IS NULL AND NOT is_withdrawn"""
@@ -114,6 +116,13 @@ def assign_clip(ledger: ReviewLedger, listener: ClipListener) -> AssignedClip | 
 def held_clip(ledger: ReviewLedger, listener: ClipListener) -> AssignedClip | None:
     """Return the recording that `assign_clip` has given a listener, unless it has a vote since or is withdrawn."""
     return next((AssignedClip(*row) for row in ledger.read(_HELD_CLIP, *listener)), None)
+
+
+def earliest_vote(ledger: ReviewLedger, listener: ClipListener, ticket: str) -> float:
+    """Return the Unix time by which a listener can have played the recording with this `ticket`, or 0 if it is none."""
+    query = f"""SELECT assigned_at + {PLAYED_SHARE} * coalesce(json_extract(clip, '$.seconds'), 0)
+    FROM votes JOIN items USING (campaign, submission, item) WHERE campaign = ? AND listener = ? AND ticket = ?"""
+    return next((float(row[0]) for row in ledger.read(query, *listener, ticket)), 0)
 
 
 def cast_vote(ledger: ReviewLedger, listener: ClipListener, ticket: str, verdict: ItemVerdict) -> None:

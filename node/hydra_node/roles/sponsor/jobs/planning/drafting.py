@@ -138,6 +138,11 @@ def gather(
     """
     if model:
         _reject_final_export(model)
+
+    def note(text: str) -> None:
+        if audio.VOICE_WARNING not in text:  # `warn_of_recordings` gives it once, and only if they leave this machine
+            report(text)
+
     # Datasets come first, because their columns are settled, whereas a file can be read to fit them.
     cids = {name: importing.dataset_cid(source) for name, source in sources.items()}
     parts = {name: sharded.open_dataset(ipfs, cid) for name, cid in cids.items() if cid}
@@ -146,7 +151,7 @@ def gather(
         _check_drop(options, like)
         with aligning_with(model):
             cid = importing.create(
-                ipfs, sources[name], options, license_name=license_name, report=report, like=like, pseudonyms=pseudonyms
+                ipfs, sources[name], options, license_name=license_name, report=note, like=like, pseudonyms=pseudonyms
             )
         parts[name] = sharded.open_dataset(ipfs, cid)
     if len(parts) == 1:
