@@ -14,7 +14,7 @@ repos:
         types: [python]
       - id: biome
         name: biome
-        entry: .venv/bin/node node_modules/.bin/biome check --write --error-on-warnings --no-errors-on-unmatched
+        entry: node_modules/.bin/biome check --write --error-on-warnings --no-errors-on-unmatched
         language: system
         types: [javascript]
       - id: import-layers

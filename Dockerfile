@@ -1,7 +1,7 @@
 # Hydra with the validator extra and a CPU build of torch. See docs/how-to/testnet.md.
 # This file has been linted, but never built.
 
-FROM python:3.11-bookworm AS build
+FROM python:3.14-bookworm AS build
 ARG EXTRAS=validator
 ARG TORCH=cpu
 WORKDIR /source
@@ -16,7 +16,7 @@ COPY node node
 COPY validator validator
 RUN /opt/hydra/bin/pip install --no-cache-dir --constraint requirements.lock ".[$EXTRAS]"
 
-FROM python:3.11-slim-bookworm
+FROM python:3.14-slim-bookworm
 RUN useradd --uid 10001 --home-dir /data --create-home hydra
 COPY --from=build /opt/hydra /opt/hydra
 # Wallets, blocks and compiled kernels all live in the volume.

@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 target=${1:-build/windows}
 wheel=${2:-}
 folder=$PWD/$target
-version=3.12
+version=$(cat .python-version)
 
 require() {
     command -v "$1" >/dev/null || { echo "the Windows tests need $1; $2" >&2; exit 2; }

@@ -1,6 +1,6 @@
 """Hydra works as the README installs it: outside the checkout, and with the newest libraries instead of the lock file.
 
-The installations take the last commit. HYDRA_INSTALL_PYTHON names another Python than that of the tests.
+The installations take the last commit.
 """
 
 import csv
@@ -10,8 +10,10 @@ import re
 import shlex
 import subprocess
 import sys
+import sysconfig
 import tarfile
 from dataclasses import dataclass
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -57,25 +59,15 @@ class Computer:
     def install(self, printed, source):
         """Run an installation as the README prints it, but with a Python and a build of torch that are at hand."""
         _, *words = shlex.split(printed.replace("git+URL", source), comments=True)
-        python = os.environ.get("HYDRA_INSTALL_PYTHON") or os.path.realpath(sys.executable)
-        words[words.index("--python") + 1] = python
-        if "--torch-backend" in words:
+        at = words.index("--python") + 1
+        assert words[at] == sysconfig.get_python_version()
+        words[at] = os.path.realpath(sys.executable)
+        if "--torch-backend" in words and not version("torch").endswith("+cpu"):
+            # `make install` has not reached the index of the CPU builds either.
             at = words.index("--torch-backend")
-            words[at : at + 2] = self._torch_options()
+            del words[at : at + 2]
         self.run(UV, *words)
         return self
-
-    def _torch_options(self):
-        backend = os.environ.get("HYDRA_INSTALL_TORCH", "cpu")
-        if backend == "newest":  # the default build, for a machine that cannot reach the index of the CPU builds
-            return []
-        wheels = self.folder / "wheels"
-        download = [sys.executable, "-m", "pip", "download", "--no-deps", "--no-index", "--dest", wheels, "torch"]
-        if subprocess.run(download, capture_output=True, check=False).returncode:
-            return ["--torch-backend", backend]
-        [wheel] = wheels.iterdir()
-        (self.folder / "torch.txt").write_text(f"torch=={wheel.name.split('-')[1]}\n")
-        return ["--find-links", wheels, "--constraints", self.folder / "torch.txt"]
 
 
 @pytest.fixture(scope="module")

@@ -14,8 +14,8 @@ from hydra_node.system.extras import MODULES, Extra
 from tests.support.paths import ROOT
 from tests.support.systems import needs_dev_tools
 
-NEVER_IMPORTED = {"coincurve", "defusedxml", "sentencepiece"}
-"""eth-keys loads coincurve as a much faster signing backend, and openpyxl loads defusedxml against XML bombs.
+NEVER_IMPORTED = {"defusedxml", "sentencepiece"}
+"""openpyxl loads defusedxml against XML bombs.
 transformers loads sentencepiece for tokenizers that have no tokenizer.json."""
 OPTIONAL = {"ray"}
 """Optional dependencies, imported on demand."""

@@ -1,10 +1,12 @@
-"""Import eth-account without two harmful side effects. Import this module before `eth_account` or `web3`.
+"""Import eth-account with fast signatures, and without two harmful side effects.
+
+Import this module before `eth_account` or `web3`.
 
 Both effects come from py_ecc, which eth-account imports through eth-keyfile for BLS keystores that Hydra never reads:
 
 - It computes pairing tables, which would add about a second to the start of every process.
-- It raises the recursion limit to 100,000. On Python 3.11, a peer's deeply nested message would then overflow the C
-  stack and kill the process, instead of raising RecursionError.
+- It raises the recursion limit to 100,000. A peer's deeply nested message would then be followed that far, instead of
+  raising RecursionError at once.
 """
 
 import contextlib
@@ -51,4 +53,11 @@ def _import_eth_account() -> None:
         sys.setrecursionlimit(limit)
 
 
+def _choose_signatures() -> None:
+    # Not through the variable ECC_BACKEND_CLASS, which programs that have no Hydra would inherit.
+    backends: Any = importlib.import_module("eth_keys.backends")
+    backends.get_default_backend_class = lambda: "hydra_node.chain.secp256k1.Backend"
+
+
+_choose_signatures()
 _import_eth_account()

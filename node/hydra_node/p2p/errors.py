@@ -145,3 +145,9 @@ class BlockUnavailableError(PeerError):
 
 class BlockRefusedError(PeerError):
     """The peer has the requested block, but its hosted network does not give that block to the requester."""
+
+
+class RouterError(PeerError):
+    """A router has not carried out an action. `code` is UPnP's number for the reason, if the router has given one."""
+
+    code: int | None = None

@@ -3,11 +3,12 @@
 import asyncio
 import logging
 import random
-import threading
-from typing import Any
+from typing import TYPE_CHECKING
 
-from hydra_node.p2p.address import is_public
-from hydra_node.p2p.errors import PeerError
+from hydra_node.p2p.errors import PeerError, RouterError
+
+if TYPE_CHECKING:
+    from hydra_node.p2p.nat.upnp import Router
 
 log = logging.getLogger(__name__)
 
@@ -16,7 +17,6 @@ LEASE_SECONDS = 1200
 
 If the process is killed, the router closes the port by itself after at most this long.
 """
-DISCOVERY_MS = 1000
 OTHER_PORTS = 3
 """How many random external ports to ask the router for, if it refuses the one with this node's own port number.
 
@@ -24,6 +24,7 @@ That happens if the router already forwards that port to another machine.
 """
 _DYNAMIC_PORTS = range(49152, 65536)
 _PERMANENT = 0
+_ONLY_PERMANENT_LEASES = 725
 
 
 class PortMapping:
@@ -40,28 +41,30 @@ class PortMapping:
         self.external_host = ""
         self.failure = ""
         self._port = port
-        self._router: Any = None  # a miniupnpc.UPnP, which has no types
+        self._router: Router | None = None
         self._leases: set[tuple[int, str]] = set()
-        # A canceled `renew` continues on its thread, and must not add a lease after `remove` has finished.
-        self._lock = threading.Lock()
+        # A canceled `renew` goes on, so that no lease stays unknown. It must not add one after `remove` has finished.
+        self._lock = asyncio.Lock()
 
     async def renew(self) -> None:
         """Ask the router to forward the port, or to go on doing so.
 
         If it does not, `failure` says why; nothing is raised.
         """
-        await asyncio.to_thread(self._renew)
+        await asyncio.shield(self._renew())
 
     async def remove(self) -> None:
         """Ask the router to stop forwarding the port to this machine."""
-        await asyncio.to_thread(self._remove)
+        await asyncio.shield(self._remove())
 
-    def _renew(self) -> None:
-        with self._lock:
+    async def _renew(self) -> None:
+        from hydra_node.p2p.nat.upnp import find_router  # which most nodes never need
+
+        async with self._lock:
             try:
-                self._router = self._router or _find_router()
-                self.external_host = _public_host(self._router)
-                self.external_port = self._map(self._router)
+                self._router = self._router or await find_router()
+                self.external_host = await self._router.public_host()
+                self.external_port = await self._map(self._router)
                 self.failure = ""
             except PeerError as error:
                 # The router may have restarted, or this machine may have moved, so the next attempt searches again.
@@ -70,62 +73,44 @@ class PortMapping:
                 self.external_port = None
                 self.failure = str(error)
 
-    def _map(self, router: Any) -> int:
+    async def _map(self, router: Router) -> int:
         """Forward the first external port that the router grants, and return it. Raises PeerError."""
         for external in (self.external_port or self._port, *random.sample(_DYNAMIC_PORTS, OTHER_PORTS)):
-            refusal = self._lease(router, external, "TCP")
+            refusal = await self._lease(router, external, "TCP", LEASE_SECONDS)
             if not refusal:
-                self._lease(router, external, "UDP")  # without it, the node still uses the DHT as a client
+                await self._lease(router, external, "UDP", LEASE_SECONDS)  # without it, the node is a DHT's client
                 return external
         raise PeerError(f"the router refused to open a port with UPnP ({refusal})")
 
-    def _lease(self, router: Any, external: int, protocol: str) -> str:
+    async def _lease(self, router: Router, external: int, protocol: str, seconds: int) -> str:
         """Request one mapping. Return the router's reason if it refuses, and "" otherwise."""
-        for seconds in (LEASE_SECONDS, _PERMANENT):
-            try:
-                router.addportmapping(external, protocol, router.lanaddr, self._port, "Hydra", "", seconds)
-            except Exception as error:  # noqa: BLE001  miniupnpc raises the base class
-                refusal = str(error)
-                if refusal != "OnlyPermanentLeasesSupported":
-                    break
-            else:
-                self._leases.add((external, protocol))
-                return ""
-        return refusal
+        try:
+            await router.call(
+                "AddPortMapping",
+                NewRemoteHost="",
+                NewExternalPort=external,
+                NewProtocol=protocol,
+                NewInternalPort=self._port,
+                NewInternalClient=router.local_host,
+                NewEnabled=True,
+                NewPortMappingDescription="Hydra",
+                NewLeaseDuration=seconds,
+            )
+        except RouterError as error:
+            if error.code == _ONLY_PERMANENT_LEASES and seconds != _PERMANENT:
+                return await self._lease(router, external, protocol, _PERMANENT)
+            return str(error)
+        self._leases.add((external, protocol))
+        return ""
 
-    def _remove(self) -> None:
-        with self._lock:
+    async def _remove(self) -> None:
+        async with self._lock:
             self.external_port = None
             while self._router is not None and self._leases:
-                external, protocol = self._leases.pop()
+                port, protocol = self._leases.pop()
                 try:
-                    self._router.deleteportmapping(external, protocol)
-                except Exception as error:  # noqa: BLE001
-                    log.warning("the router did not close %s port %d: %s", protocol, external, error)
-
-
-def _find_router() -> Any:
-    """Search the local network for a router. Raises PeerError."""
-    try:
-        import miniupnpc
-    except ModuleNotFoundError:
-        raise PeerError("Hydra cannot ask the router for a port without miniupnpc, which needs Python 3.13") from None
-    router = miniupnpc.UPnP()
-    router.discoverdelay = DISCOVERY_MS
-    try:
-        router.discover()
-        router.selectigd()
-    except Exception as error:
-        raise PeerError("no router offers UPnP") from error
-    return router
-
-
-def _public_host(router: Any) -> str:
-    """Return a router's address on the internet, which may change at any time. Raises PeerError if it has none."""
-    try:
-        external_host = router.externalipaddress()
-    except Exception as error:
-        raise PeerError(f"the router does not tell its public address ({error})") from error
-    if not is_public(external_host):  # some routers report a private address as an empty one
-        raise PeerError("the router is behind another router or the provider's NAT (double NAT)")
-    return str(external_host)
+                    await self._router.call(
+                        "DeletePortMapping", NewRemoteHost="", NewExternalPort=port, NewProtocol=protocol
+                    )
+                except RouterError as error:
+                    log.warning("the router did not close %s port %d: %s", protocol, port, error)
