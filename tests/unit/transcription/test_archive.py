@@ -5,6 +5,7 @@ import shutil
 import tracemalloc
 import zipfile
 
+import av
 import numpy as np
 import pympi
 import pysubs2
@@ -91,6 +92,18 @@ def test_each_format_opens_in_its_own_library(transcribe, tmp_path, form, text):
     written = text.replace("<b>", "\u2039b\u203a") if file.suffix == ".srt" else text  # which a player shows in bold
     assert file.stem == "story" and [each[2] for each in found] == [written] * 3
     np.testing.assert_allclose([each[:2] for each in found], [(1, 2.6), (6, 7.6), (11, 12.6)], atol=0.1)
+
+
+def test_a_video_gets_the_times_of_its_sound(transcribe, tmp_path):
+    with av.open(tmp_path / "in/film.mp4", "w") as output:
+        screen = output.add_stream("mpeg4", rate=1, width=32, height=32)
+        track = output.add_stream("aac", rate=RATE, layout="mono")
+        output.mux([*screen.encode(av.VideoFrame.from_ndarray(np.zeros((32, 32, 3), np.uint8))), *screen.encode(None)])
+        frame = av.AudioFrame.from_ndarray(conversation([1, 6, 11], 15)[None], format="s16", layout="mono")
+        frame.sample_rate, frame.pts = RATE, 0
+        output.mux([*track.encode(frame), *track.encode(None)])
+    film, sound = (read_back(file) for file in transcribe("in", format="srt"))
+    np.testing.assert_allclose([each[:2] for each in film], [each[:2] for each in sound], atol=0.1)
 
 
 def test_an_elan_file_has_the_words_and_finds_its_recording(transcribe):
