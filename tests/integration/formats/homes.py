@@ -1,5 +1,6 @@
 """Small homes and backups that earlier releases have written, and the data that people gave to them."""
 
+import asyncio
 import contextlib
 import json
 import random
@@ -11,6 +12,7 @@ from pathlib import Path
 import numpy as np
 import pyarrow.parquet
 
+from harness.scripted_person import ScriptedPerson, encode_upload
 from hydra_node import Client, Config, HostedNetwork
 from hydra_node.datasets import audio
 from hydra_node.devnet.chains import free_port
@@ -25,7 +27,7 @@ SENTENCES = [f"{first} {second} sasa" for first in WORDS for second in WORDS]
 TABLES = {"examples": 120, "kept": 20, "dropped": 14, "withdrawn": 14}
 CLIPS = {"Ada": (0, 1), "Bola": (2, 3), "Chidi": (4, 5), "Dayo": (6, 7)}
 FOLDERS = {"example": (20,), "spoken": (21, 22), "regretted": (23, 24)}
-"""The numbers of the clips that people give on the page of 0.6, and that a member gives as folders in 0.5."""
+"""The numbers of the clips that people give on the page, and that a member gives as folders in 0.5."""
 
 
 def table(name):
@@ -58,10 +60,26 @@ def write_network(version, folder):
     for name, numbers in FOLDERS.items():
         write_clips(folder / name, numbers)
     script = f"network_{version[:3].replace('.', '_')}.py"
-    printed = OldRelease.unpack(version, folder / "sources").run(script, folder, free_port(), free_port())
-    (folder / "printed.json").write_text(json.dumps(printed))
+    output = OldRelease.unpack(version, folder / "sources").run(script, folder, free_port(), free_port())
+    (folder / "printed.json").write_text(json.dumps(output))
     shutil.copytree(folder / "home", folder / "untouched")
     return folder
+
+
+def printed(written):
+    return json.loads((written / "printed.json").read_text())
+
+
+def give(link, *numbers):
+    """Let somebody send clips to collection 1 through their old link, and wait until the chain has them."""
+
+    async def give():
+        async with ScriptedPerson.opening(link) as person:
+            offered = await person.wait_for_campaign(1)
+            upload = encode_upload(offered, [{"audio": speak(each)} for each in numbers], numbers)
+            await person.poll_until(1, (await person.submit(offered, upload))["id"], "revealed")
+
+    asyncio.run(asyncio.wait_for(give(), PATIENCE_SECONDS))
 
 
 def clips(*numbers):

@@ -3,6 +3,7 @@
 import io
 import json
 import os
+import re
 import subprocess
 import tarfile
 from dataclasses import dataclass
@@ -11,7 +12,8 @@ from pathlib import Path
 from hydra_node.system.processes import python_command
 from tests.support.paths import ROOT
 
-COMMITS = {"0.5.0": "0a3eb333", "0.6.0": "055983ea"}
+COMMITS = {"0.5.0": "0a3eb333", "0.6.0": "055983ea", "0.7.0": ""}
+"""A commit cannot name itself, so the present sources stand in for the newest release until a later change names it."""
 
 
 @dataclass(frozen=True)
@@ -22,6 +24,10 @@ class OldRelease:
 
     @classmethod
     def unpack(cls, version, folder):
+        if not COMMITS[version]:
+            _latest, *earlier = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.MULTILINE)
+            assert version not in earlier, f"work has gone on since {version}, so add its commit to COMMITS"
+            return cls(ROOT)
         archive = subprocess.check_output(
             ["git", "archive", COMMITS[version], "node", "validator", "harness"], cwd=ROOT
         )
@@ -46,6 +52,8 @@ class OldRelease:
             "HYDRA_HOME": str(folder / "home"),
             "HYDRA_PASSWORD_FILE": str(password),
             "HYDRA_MODERATION": "none",
+            "HYDRA_BUSY_LIMIT": "1",  # other tests keep this machine busy
+            "HYDRA_PRIORITY": "normal",
         }
         command = python_command(str(Path(__file__).parent / "writers" / script), *map(str, arguments))
         return json.loads(subprocess.check_output(command, env=environment, cwd=folder))

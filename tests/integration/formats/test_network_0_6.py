@@ -1,6 +1,5 @@
 """A home and a backup that 0.6.0 has written open whole, and their network goes on."""
 
-import asyncio
 import dataclasses
 import json
 import shutil
@@ -8,7 +7,6 @@ import shutil
 import pytest
 from msgspec.structs import replace
 
-from harness.scripted_person import ScriptedPerson, encode_upload
 from hydra_node import Client, Config, HydraError
 from hydra_node.chain.bindings.events import CampaignOpened, JobOpened
 from hydra_node.hosting import migration, upkeep
@@ -54,15 +52,7 @@ def check_data(client, written, *, is_corrected=True, further=()):
 
 
 def give(written, name, *numbers):
-    """Let somebody who joined with 0.6 send clips through their old link, and wait until the chain has them."""
-
-    async def give():
-        async with ScriptedPerson.opening(json.loads((written / "printed.json").read_text())[name]["link"]) as person:
-            offered = await person.wait_for_campaign(1)
-            upload = encode_upload(offered, [{"audio": speak(each)} for each in numbers], numbers)
-            await person.poll_until(1, (await person.submit(offered, upload))["id"], "revealed")
-
-    asyncio.run(asyncio.wait_for(give(), homes.PATIENCE_SECONDS))
+    homes.give(homes.printed(written)[name]["link"], *numbers)
 
 
 def test_the_collections_have_everything_and_the_old_files_are_untouched(written, folder):
