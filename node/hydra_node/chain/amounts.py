@@ -14,6 +14,8 @@ from typing import Literal
 from hydra_node.errors import HydraError
 
 MAX_AMOUNT = 2**256 - 1
+Amount = str | int
+"""A number of whole tokens as a user writes it, such as 100, "0.5" or "100 USDC". It is in wei only if it says so."""
 Rounding = Literal["down", "up", "exact"]
 _SHOWN_DECIMALS = 2
 _SIGNIFICANT_DIGITS = 4

@@ -11,15 +11,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
-from hydra_node.chain.contracts.lifecycle import NoSuchJobError
+from hydra_node.chain.amounts import Amount
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.wallet.password import Password
 from hydra_node.daemon import background
 from hydra_node.events import Departure, Deployed, Listener, ModelExported, NetworkJoined, Plan
-from hydra_node.roles.participant import account, listing
-from hydra_node.roles.participant.account import Amount, Balance, Transaction, parse_role
-from hydra_node.roles.participant.computers import Computer, fetch_computers
-from hydra_node.roles.participant.listing import JobListing
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
@@ -40,7 +36,10 @@ if TYPE_CHECKING:
     from hydra_node.devnet.network import Devnet
     from hydra_node.evaluation.results import Outcome
     from hydra_node.roles.contributor.status import SubmissionStatus
+    from hydra_node.roles.participant.account import Balance, Transaction
+    from hydra_node.roles.participant.computers import Computer
     from hydra_node.roles.participant.diagnostics import Finding
+    from hydra_node.roles.participant.listing import JobListing
     from hydra_node.roles.sponsor.campaigns.data_sources import Source
     from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
     from hydra_node.roles.sponsor.jobs.request import JobRequest
@@ -152,6 +151,8 @@ class Client:
 
         The list is empty on a network without a host, and for a member whom the host does not allow to sponsor.
         """
+        from hydra_node.roles.participant.computers import fetch_computers
+
         return fetch_computers(self.session.reader.rpc)
 
     def leave(self) -> Departure:
@@ -204,6 +205,8 @@ class Client:
 
     def balance(self) -> Balance:
         """Return the wallet's tokens, stakes and claimable rewards. This needs no password."""
+        from hydra_node.roles.participant import account
+
         return account.balance(self.session.for_withdrawal())
 
     def transfer(self, amount: Amount, to: str) -> None:
@@ -213,11 +216,15 @@ class Client:
             amount: Tokens, "all" of them, an amount of the native coin such as "0.01 ETH", or "all ETH".
             to: The recipient.
         """
+        from hydra_node.roles.participant import account
+
         account.transfer(self.session, amount, to)
 
     def stake(self, amount: Amount, role: RoleName = "trainer") -> None:
         """Deposit tokens as the wallet's stake, which trainers and validators need and can lose for dishonest work."""
-        account.stake(self.session, amount, parse_role(role))
+        from hydra_node.roles.participant import account
+
+        account.stake(self.session, amount, account.parse_role(role))
 
     def unstake(self, amount: Amount, role: RoleName = "trainer") -> int:
         """Start to unbond an `amount` of the stake that no job holds, or "all" of it.
@@ -225,24 +232,34 @@ class Client:
         Returns:
             The Unix time from which `withdraw` can move the tokens back to the wallet.
         """
-        return account.unstake(self.session.for_withdrawal(), amount, parse_role(role))
+        from hydra_node.roles.participant import account
+
+        return account.unstake(self.session.for_withdrawal(), amount, account.parse_role(role))
 
     def withdraw(self, role: RoleName = "trainer") -> int:
         """Move stake whose unbonding has ended back to the wallet, and return the amount in wei."""
-        return account.withdraw(self.session.for_withdrawal(), parse_role(role))
+        from hydra_node.roles.participant import account
+
+        return account.withdraw(self.session.for_withdrawal(), account.parse_role(role))
 
     def claim(self) -> int:
         """Collect the wallet's rewards, fees and refunds, and return their sum in wei. This also frees ended jobs'
         stake.
         """
+        from hydra_node.roles.participant import account
+
         return account.claim(self.session.for_withdrawal())
 
     def transactions(self) -> list[Transaction]:
         """List the transactions that the wallet has sent from this machine, oldest first. This needs no password."""
+        from hydra_node.roles.participant import account
+
         return account.transactions(self.session.for_withdrawal())
 
     def cancel_transaction(self, number: int) -> None:
         """Replace a pending transaction by one that does nothing. The original may still be mined first."""
+        from hydra_node.roles.participant import account
+
         account.cancel_transaction(self.session.for_withdrawal(), number)
 
     # Training jobs
@@ -313,6 +330,7 @@ class Client:
     def job(self, number: int) -> Job:
         """Return a handle for the training job with this number, whoever created it. Raises NoSuchJobError."""
         from hydra_node.client.jobs import Job
+        from hydra_node.roles.participant import listing
         from hydra_node.roles.sponsor.jobs.kept_models import kept_instead_of_job
 
         require_type("number", number, int)
@@ -390,6 +408,8 @@ class Client:
 
     def jobs(self) -> list[JobListing]:
         """List the chain's training jobs, oldest first."""
+        from hydra_node.roles.participant import listing
+
         return listing.list_jobs(self.session, Kind.TRAINING)
 
     @extras.explain_missing_imports()
@@ -463,6 +483,7 @@ class Client:
     def campaign(self, number: int) -> Campaign:
         """Return a handle for the campaign with this number, whoever created it. Raises NoSuchJobError."""
         from hydra_node.client.campaigns import Campaign
+        from hydra_node.roles.participant import listing
 
         if not self.has_collection(number):  # which may be older than the host's chain
             listing.require_job(self.session.reader, number, Kind.CAMPAIGN)
@@ -493,10 +514,13 @@ class Client:
 
     def campaigns(self) -> list[JobListing]:
         """List the chain's campaigns, oldest first."""
+        from hydra_node.roles.participant import listing
+
         return listing.list_jobs(self.session, Kind.CAMPAIGN)
 
     def submission(self, number: int) -> Submission:
         """Return a handle for one of this wallet's submissions of data to a campaign. Raises NoSuchJobError."""
+        from hydra_node.chain.contracts.lifecycle import NoSuchJobError
         from hydra_node.client.submissions import Submission
         from hydra_node.roles.contributor.status import own_submissions
 

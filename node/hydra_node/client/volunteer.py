@@ -7,7 +7,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from hydra_node.chain.contracts.client import CONNECT_TIMEOUT
+from hydra_node.chain.amounts import Amount
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.daemon import LOG_FILE, activity, background, pause, volunteer_folder
@@ -15,7 +15,6 @@ from hydra_node.daemon.activity import Activity, Earning, earnings_of
 from hydra_node.daemon.enrollment import Enrollment, lasting_password_file
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy
-from hydra_node.roles.participant.account import Amount
 from hydra_node.session import config
 from hydra_node.session.config import LimitSource
 from hydra_node.session.limits import Limits
@@ -235,6 +234,8 @@ class Volunteer:
 
     def outage(self) -> str:
         """Return why the network's chain does not answer, or an empty string if it does or there is no network."""
+        from hydra_node.chain.contracts.client import CONNECT_TIMEOUT
+
         session = self._session
         if not session.has_network:
             return ""

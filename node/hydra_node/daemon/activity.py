@@ -3,6 +3,8 @@
 A trainer keeps its status in a file, which `volunteer status` and the dashboard read.
 """
 
+from __future__ import annotations
+
 import contextlib
 import logging
 import os
@@ -11,19 +13,21 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum, auto
 from pathlib import Path
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 import msgspec
 from msgspec.structs import replace
 
 from hydra_node import events
 from hydra_node.chain.bindings.events import Claimed, JobEnded, TrainerBanned, TrainerJoined
-from hydra_node.chain.events.store import EventStore
 from hydra_node.daemon import volunteer_folder
 from hydra_node.errors import HydraError
 from hydra_node.events import Event, Notice, Topic
 from hydra_node.session.registry import processes
 from hydra_node.system.filesystem import private_directory, read_shared, write_private
+
+if TYPE_CHECKING:
+    from hydra_node.chain.events.store import EventStore
 
 NOT_RUNNING = "the trainer is not running"
 KEPT_MESSAGES = 8

@@ -4,6 +4,8 @@ This module also implements the protocol `session.session.Daemon`. Every command
 peer-to-peer stack are imported only when they run.
 """
 
+from __future__ import annotations
+
 import contextlib
 import hashlib
 import os
@@ -16,7 +18,6 @@ from typing import TYPE_CHECKING
 
 from filelock import FileLock
 
-from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.password import PASSWORD_VARIABLE, Password
 from hydra_node.daemon import volunteer_folder
 from hydra_node.errors import HydraError
@@ -30,6 +31,7 @@ from hydra_node.system.filesystem import private_directory
 from hydra_node.system.processes import python_command
 
 if TYPE_CHECKING:
+    from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.p2p.host import Host
 
 START_SECONDS = 300.0  # a trainer starts at low priority, on a computer that may be busy
@@ -119,7 +121,7 @@ def serve(session: Session, mode: Mode = Mode.SERVE) -> Operation[None]:
 
 
 async def perform_duties(
-    session: Session, host: "Host", client: ChainClient, account: str, on_idle: Callable[[], None]
+    session: Session, host: Host, client: ChainClient, account: str, on_idle: Callable[[], None]
 ) -> None:
     """In this process, do what the jobs of `account` need, such as revealing data and claiming rewards, until canceled.
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from hydra_node.chain.amounts import Amount
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.tx.transactions import funding_remedy
@@ -18,7 +19,7 @@ from hydra_node.events import AwaitingFunds, Busy, Notice, TokensMoved, Topic
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.terms import usual_stake
 from hydra_node.roles.participant import networks
-from hydra_node.roles.participant.account import Amount, positive_amount
+from hydra_node.roles.participant.account import positive_amount
 from hydra_node.session.config import LimitSource
 from hydra_node.session.node import CANNOT_SIGN, WalletNode, network_and_account
 from hydra_node.session.registry import Rank, find_daemon, processes

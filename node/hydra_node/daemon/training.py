@@ -7,7 +7,7 @@ from functools import partial
 
 from msgspec import structs
 
-from hydra_node.chain.amounts import Currency
+from hydra_node.chain.amounts import Amount, Currency
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.tx.transactions import funding_remedy
@@ -20,7 +20,7 @@ from hydra_node.p2p.node.peer import PeerOptions
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.registration import require_open
 from hydra_node.protocol.terms import usual_stake
-from hydra_node.roles.participant.account import Amount, confirm_stake, positive_amount
+from hydra_node.roles.participant.account import confirm_stake, positive_amount
 from hydra_node.roles.participant.computers import core_speed, keep_host_informed
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.trainer.agent import train

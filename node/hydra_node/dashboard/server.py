@@ -39,7 +39,7 @@ from hydra_node.events import DashboardStarted, Listener
 from hydra_node.gateway.server import listen_url, load_certificate
 from hydra_node.hosting.certificate import ensure_certificate
 from hydra_node.hosting.network import HostedNetwork
-from hydra_node.p2p.host import parse_listen
+from hydra_node.p2p.address import parse_listen
 from hydra_node.roles.participant.withdrawals import network_name
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.session.node import WalletNode

@@ -11,7 +11,7 @@ from typing import Annotated
 from aiohttp.web import AbstractRouteDef, RouteDef
 from msgspec import Meta
 
-from hydra_node.chain.amounts import ETHER
+from hydra_node.chain.amounts import ETHER, Amount
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -41,9 +41,10 @@ from hydra_node.gateway.people.routes import PeopleDataApi
 from hydra_node.gateway.people.writing import WritingApi
 from hydra_node.gateway.server import Gateway, is_loopback, listen_url, load_certificate
 from hydra_node.gateway.translation import Translation
-from hydra_node.p2p.host import Host, parse_listen
+from hydra_node.p2p.address import parse_listen
+from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
-from hydra_node.roles.participant.account import Amount, confirm_stake
+from hydra_node.roles.participant.account import confirm_stake
 from hydra_node.roles.participant.computers import keep_host_informed
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger

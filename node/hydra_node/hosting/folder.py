@@ -34,8 +34,7 @@ from hydra_node.chain.rpc.hosted_url import HostAccess
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.collection.folder import Collections
 from hydra_node.errors import HydraError, InvalidOptionError
-from hydra_node.p2p.address import is_name, is_unicast_ip
-from hydra_node.p2p.host import parse_listen
+from hydra_node.p2p.address import is_name, is_unicast_ip, parse_listen
 from hydra_node.p2p.identity import Identity
 from hydra_node.session.own_host import KEY_FILE, PROCESS_FILE
 from hydra_node.system import filesystem

@@ -266,3 +266,15 @@ def is_unicast_ip(text: str) -> bool:
     if isinstance(address, IPv6Address) and address.ipv4_mapped:
         return False  # it would pass the checks for IPv6, and then reach an IPv4 host such as 127.0.0.1
     return str(address) == text and "%" not in text and not (address.is_multicast or address.is_unspecified)
+
+
+def parse_listen(text: str) -> tuple[str, int]:
+    """Parse HOST:PORT, where HOST is an IP literal (IPv6 in brackets) and PORT may be 0. Raises InvalidAddressError."""
+    name, _, port = text.rpartition(":")
+    try:
+        host = str(ip_address(name.removeprefix("[").removesuffix("]")))
+    except ValueError as error:
+        raise InvalidAddressError(
+            f"invalid listen address {text!r}", expected="IP:PORT such as 127.0.0.1:4001"
+        ) from error
+    return host, 0 if port == "0" else parse_port(port)

@@ -7,7 +7,6 @@ for a group, which is the subject of `hydra_node.hosting`.
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Self
 
@@ -19,7 +18,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.server import KuboRpcServer
-from hydra_node.p2p.address import PeerAddress, is_dualstack, is_loopback, parse_port
+from hydra_node.p2p.address import PeerAddress, is_dualstack, is_loopback, parse_listen
 from hydra_node.p2p.dht.service import STATE_FILE, load_state
 from hydra_node.p2p.errors import DirectoryBusyError, InvalidAddressError
 from hydra_node.p2p.exchange.blocks import BlockExchange
@@ -201,15 +200,3 @@ def default_listen_address(others: Iterable[str]) -> str:
     if all(map(is_loopback, hosts)):
         return "[::1]:0" if set(hosts) == {"::1"} else "127.0.0.1:0"
     return "[::]:0" if is_dualstack("::") else "0.0.0.0:0"
-
-
-def parse_listen(text: str) -> tuple[str, int]:
-    """Parse HOST:PORT, where HOST is an IP literal (IPv6 in brackets) and PORT may be 0. Raises InvalidAddressError."""
-    name, _, port = text.rpartition(":")
-    try:
-        host = str(ip_address(name.removeprefix("[").removesuffix("]")))
-    except ValueError as error:
-        raise InvalidAddressError(
-            f"invalid listen address {text!r}", expected="IP:PORT such as 127.0.0.1:4001"
-        ) from error
-    return host, 0 if port == "0" else parse_port(port)

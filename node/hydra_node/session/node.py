@@ -18,7 +18,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import WalletNotFoundError
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
@@ -33,6 +32,7 @@ from hydra_node.session.session import Session
 from hydra_node.system import filesystem, terminal
 
 if TYPE_CHECKING:
+    from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.ipfs.blockstore.store import BlockStore
     from hydra_node.p2p.host import Host
     from hydra_node.p2p.identity import Identity
@@ -359,7 +359,8 @@ class WalletNode:
         self, client: ChainClient | None, options: PeerOptions, *, guest: bool = False, is_named: bool = False
     ) -> AsyncIterator[Host]:
         """With `client`, also discover peers on chain, and publish this node's address there if `announce` is set."""
-        from hydra_node.p2p.host import Host, default_listen_address, parse_listen
+        from hydra_node.p2p.address import parse_listen
+        from hydra_node.p2p.host import Host, default_listen_address
         from hydra_node.protocol.jobs import peer_discovery
 
         peers = self.session.bootstrap()

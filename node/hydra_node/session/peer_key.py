@@ -17,10 +17,10 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
-from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
+    from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.p2p.address import PeerAddress
     from hydra_node.p2p.host import Host
     from hydra_node.p2p.identity import Identity, PeerId

@@ -18,9 +18,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from hydra_node.chain.events.rollbacks import ChainReplacedError, HostRestoredError
-from hydra_node.chain.events.store import DamagedStoreError
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
-from hydra_node.chain.tx.sender import AccountBusyError
 from hydra_node.chain.tx.transactions import NonceTakenError
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Topic
@@ -64,6 +62,9 @@ _full_disks: dict[Path, dict[Cause, float]] = {}
 
 def transient_cause(error: BaseException) -> Cause | None:
     """Return which kind of temporary failure an error is, such as a full disk, or None if a retry would not help."""
+    from hydra_node.chain.events.store import DamagedStoreError
+    from hydra_node.chain.tx.sender import AccountBusyError
+
     origins = list(_origins(error))
     if any(map(_is_lack_of_space, origins)):
         return Cause.FULL_DISK

@@ -1,4 +1,9 @@
-"""`Session`, the state that all of a client's operations share: the wallet, the chain connection and the callbacks."""
+"""`Session`, the state that all of a client's operations share: the wallet, the chain connection and the callbacks.
+
+The contracts' bindings are imported with the first connection, which many commands never make.
+"""
+
+from __future__ import annotations
 
 import hashlib
 import logging
@@ -11,15 +16,10 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.amounts import parse_max_fee
-from hydra_node.chain.contracts.client import ChainClient, connect
-from hydra_node.chain.contracts.lost_transactions import warn_of_restore
-from hydra_node.chain.contracts.verification import verify_contracts
-from hydra_node.chain.contracts.welcome import fetch_deployment
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE
-from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet, WalletEntry, WalletNotFoundError, WalletStore
 from hydra_node.chain.wallet.member_keys import MemberKeys
 from hydra_node.chain.wallet.password import Password, read_password
@@ -34,6 +34,8 @@ from hydra_node.system import filesystem
 from hydra_node.system.release import OtherReleaseError
 
 if TYPE_CHECKING:
+    from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.chain.tx.sender import Sender
     from hydra_node.p2p.admission import Membership
     from hydra_node.p2p.host import Host
 
@@ -57,14 +59,14 @@ class Daemon(Protocol):
     because that module imports it in turn.
     """
 
-    def ensure_running(self, session: "Session") -> ProcessRecord:
+    def ensure_running(self, session: Session) -> ProcessRecord:
         """Return the record of the wallet's background process.
 
         If none runs, start one that exits when it has no work.
         """
 
     async def perform_duties(
-        self, session: "Session", host: "Host", client: ChainClient, account: str, on_idle: Callable[[], None]
+        self, session: Session, host: Host, client: ChainClient, account: str, on_idle: Callable[[], None]
     ) -> None:
         """Do what the jobs of `account` need, such as revealing data and claiming rewards, until canceled.
 
@@ -325,7 +327,7 @@ class Session:
         """The file with the contracts' addresses: the configured one, or else the devnet's."""
         return self.config.deployment or self.devnet_folder / "deployment.json"
 
-    def for_withdrawal(self) -> "Session":
+    def for_withdrawal(self) -> Session:
         """Return a session for commands that only get funds out, such as `claim`.
 
         Unlike an ordinary session, it also connects to a network that an older release of Hydra has deployed.
@@ -334,7 +336,7 @@ class Session:
             return self
         return replace(self, only_to_withdraw=True)
 
-    def membership(self) -> "Membership | None":
+    def membership(self) -> Membership | None:
         """Return the credentials with which this machine's peers enter a hosted network, or None on any other."""
         from hydra_node.p2p.admission import Membership
         from hydra_node.p2p.identity import Identity, peer_id_of
@@ -372,6 +374,9 @@ class Session:
             daemon: Whether requests wait out an outage of any length, as unattended work needs. Pass such a connection
                 to `start`, so that stopping the work ends the wait.
         """
+        from hydra_node.chain.contracts.client import connect
+        from hydra_node.chain.contracts.lost_transactions import warn_of_restore
+
         if not daemon and self.is_own_host_down:
             raise RpcUnavailableError("this computer's host is not running", remedy="run: hydra-node host start")
         open_chain = partial(
@@ -403,6 +408,8 @@ class Session:
 
     def _follow_new_chain(self) -> bool:
         """If the network's host has replaced its chain, save the new contracts' addresses, and return True."""
+        from hydra_node.chain.contracts.welcome import fetch_deployment
+
         file = self.config.deployment
         if self.host_key is None or file is None or file.parent.resolve() != self.networks_folder.resolve():
             return False
@@ -416,6 +423,8 @@ class Session:
 
     def _verify_once(self, chain: ChainClient) -> None:
         """Verify the deployment file, which could name a thief's contract as the one to approve tokens for."""
+        from hydra_node.chain.contracts.verification import verify_contracts
+
         # The result holds for good, since controllers never change, but only for the endpoint that vouched for it.
         subject = hashlib.sha256(self.endpoint().encode() + chain.deployment.to_json()).hexdigest()
         verified = self.accounts_folder / "verified" / subject

@@ -25,9 +25,9 @@ from hydra_node.allreduce.runtime.rendezvous import Rendezvous
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.atomic_files import atomic_write
 from hydra_node.p2p import tasks
-from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.address import PeerAddress, parse_listen
 from hydra_node.p2p.errors import PeerError
-from hydra_node.p2p.host import bootstrap_hosts, default_listen_address, lock_directory, parse_listen
+from hydra_node.p2p.host import bootstrap_hosts, default_listen_address, lock_directory
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Buffer, Message

@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from harness.identities import seeded_identity
-from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.address import PeerAddress, parse_listen
 from hydra_node.p2p.errors import InvalidAddressError
-from hydra_node.p2p.host import default_listen_address, parse_listen
+from hydra_node.p2p.host import default_listen_address
 
 EVERYWHERE = "[::]:0" if socket.has_dualstack_ipv6() else "0.0.0.0:0"
 PEER = seeded_identity(bytes(32)).peer_id

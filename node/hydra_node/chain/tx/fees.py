@@ -7,9 +7,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from eth_abi.abi import encode
-from eth_utils.abi import function_signature_to_4byte_selector
-
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.rpc.schema import to_int
@@ -121,6 +118,9 @@ def data_fee(rpc: Rpc, data: bytes) -> int:
 
     The result is zero on other chains.
     """
+    from eth_abi.abi import encode
+    from eth_utils.abi import function_signature_to_4byte_selector
+
     if rpc.is_local:
         return 0
     query = function_signature_to_4byte_selector("getL1Fee(bytes)") + encode(["bytes"], [data])

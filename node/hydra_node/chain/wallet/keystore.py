@@ -4,6 +4,8 @@ Keystores use Web3 Secret Storage version 3, like geth and MetaMask. Keys and pa
 or traceback: exceptions from the signing library are replaced by errors that do not reference its frames.
 """
 
+from __future__ import annotations
+
 import contextlib
 import json
 import re
@@ -11,21 +13,20 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from pathlib import Path
-from typing import Any, NoReturn, Self, cast
-
-import hydra_node.chain.preload
+from typing import TYPE_CHECKING, Any, NoReturn, Self, cast
 
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-from eth_account import Account
-from eth_account.messages import encode_defunct, encode_typed_data
-from eth_account.signers.local import LocalAccount
 from eth_utils.address import is_hex_address, to_checksum_address
 
 from hydra_node.chain.wallet.password import Password
 from hydra_node.errors import HydraError
 from hydra_node.system import file_names, terminal
 from hydra_node.system.filesystem import create_private, private_directory
+
+if TYPE_CHECKING:
+    from eth_account import Account
+    from eth_account.signers.local import LocalAccount
 
 MAX_KEYSTORE = 64 * 1024
 MAX_SECRET_FILE = 4096
@@ -74,7 +75,7 @@ class Wallet:
     @classmethod
     def create(cls) -> Self:
         """Create an in-memory wallet with a random key."""
-        return cls.from_key(Account.create().key)
+        return cls.from_key(_accounts().create().key)
 
     @classmethod
     def from_key(cls, key: bytes | str) -> Self:
@@ -128,11 +129,15 @@ class Wallet:
 
     def sign_message(self, message: bytes | str) -> bytes:
         """Return the 65-byte signature of an EIP-191 personal message, like `personal_sign`."""
+        from eth_account.messages import encode_defunct
+
         raw = message.encode() if isinstance(message, str) else message
         return bytes(self._account.sign_message(encode_defunct(primitive=raw)).signature)
 
     def sign_typed_data(self, typed: Mapping[str, Any]) -> bytes:
         """Return the 65-byte signature of a full EIP-712 message (types, domain and message)."""
+        from eth_account.messages import encode_typed_data
+
         return bytes(self._account.sign_message(encode_typed_data(full_message=dict(typed))).signature)
 
     def __reduce__(self) -> NoReturn:
@@ -274,8 +279,9 @@ def check_name(name: str) -> str:
 
 def _decrypt(path: Path, password: Password) -> Wallet:
     keystore = _read_keystore(path)
+    accounts = _accounts()
     try:
-        account = Account.from_key(Account.decrypt(keystore, password))
+        account = accounts.from_key(accounts.decrypt(keystore, password))
         return Wallet(account.address, account, path.stem)
     except Exception as error:  # noqa: BLE001  corruption raises many types, whose frames hold secrets
         is_wrong_password = isinstance(error, ValueError) and "MAC" in str(error)
@@ -311,10 +317,20 @@ def read_secret(path: Path) -> str:
     return text.strip()
 
 
+def _accounts() -> type[Account]:
+    """Return eth-account's entry point. It is slow to import, and listing wallets does not need it."""
+    import hydra_node.chain.preload
+
+    from eth_account import Account
+
+    return Account
+
+
 def _account(key: bytes | str) -> LocalAccount | None:
     """Return the account for a key, or None. Library exceptions are dropped because their frames hold the key."""
+    accounts = _accounts()
     try:
-        account: LocalAccount = Account.from_key(key)
+        account: LocalAccount = accounts.from_key(key)
     except Exception:  # noqa: BLE001  the library raises many kinds for a bad key
         return None
     return account

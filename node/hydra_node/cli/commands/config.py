@@ -25,8 +25,7 @@ def _check_value(name: str, value: str) -> None:
     from hydra_node.chain.amounts import parse_max_fee
     from hydra_node.chain.deployment import Deployment
     from hydra_node.ipfs.kubo.client import check_api_address
-    from hydra_node.p2p.address import PeerAddress
-    from hydra_node.p2p.host import parse_listen
+    from hydra_node.p2p.address import PeerAddress, parse_listen
 
     checks: Mapping[str, Callable[[str], object]] = {
         "password_file": _check_file,

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from hydra_node.chain.amounts import ETHER, Currency, format_coin
+from hydra_node.chain.amounts import ETHER, Amount, Currency, format_coin
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.base import require_sender
@@ -28,8 +28,6 @@ from hydra_node.protocol.jobs.registration import release_ended
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 
-Amount = str | int
-"""A number of whole tokens as a user writes it, such as 100, "0.5" or "100 USDC". It is in wei only if it says so."""
 _CHAIN = Busy("waiting for the chain")
 
 

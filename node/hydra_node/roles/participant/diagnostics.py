@@ -26,11 +26,11 @@ from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.compute.exact import devices, graph, self_test
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.p2p.address import PeerAddress, is_loopback, is_public
+from hydra_node.p2p.address import PeerAddress, is_loopback, is_public, parse_listen
 from hydra_node.p2p.admission import Membership
 from hydra_node.p2p.dht.records import CLOCK_SKEW
 from hydra_node.p2p.errors import PeerError, PeerUnreachableError
-from hydra_node.p2p.host import default_listen_address, parse_listen
+from hydra_node.p2p.host import default_listen_address
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.transport.probe import probe

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Annotated
 
 from msgspec import Meta
 
+from hydra_node.chain.amounts import Amount
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.campaigns import wording
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 from hydra_node.protocol.campaigns.scores import MAX_SUBMISSIONS, MIN_SUBMISSIONS
-from hydra_node.roles.participant.account import Amount
 from hydra_node.system.options import COMMON, Flag, Options
 
 if TYPE_CHECKING:

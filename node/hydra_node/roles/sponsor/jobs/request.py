@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from msgspec import Meta
 
+from hydra_node.chain.amounts import Amount
 from hydra_node.compute.spec import MAX_TITLE_LENGTH
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.models.options import TrainingOptions, check_overrides
 from hydra_node.models.recipe import AUTO_MODEL
-from hydra_node.roles.participant.account import Amount
 from hydra_node.system.options import COMMON, NO_FLAG, Flag, Options
 
 if TYPE_CHECKING:

@@ -3,6 +3,7 @@
 from datetime import timedelta
 from typing import NamedTuple
 
+from hydra_node.chain.amounts import Amount
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import validator_weights
@@ -24,7 +25,7 @@ from hydra_node.protocol.terms import (
     usual_stake,
     validator_stake,
 )
-from hydra_node.roles.participant.account import Amount, positive_amount
+from hydra_node.roles.participant.account import positive_amount
 from hydra_node.roles.sponsor.jobs.planning.plan import JobPlan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 
