@@ -127,7 +127,7 @@ BENCHMARKS = (
         options=("--minutes", "10"),
         datasets=(data.READ_SENTENCES,),
     ),
-    Benchmark("story", "a group's recognizer, from its phones to its export", datasets=(data.READ_SENTENCES,)),
+    Benchmark("story", "a group's recognizers, from ELAN files and phones", datasets=(data.FIELD_RECORDINGS,)),
     Benchmark("recording_quality", "how many spoiled recordings are doubted", datasets=(data.READ_SENTENCES,)),
     Benchmark("crowd", "how much sooner 16 laptops reach the loss of one", datasets=(data.READ_SENTENCES,)),
     Benchmark("data_quality", "anomaly detection in tables", options=("--data",), datasets=(data.ANOMALIES,)),

@@ -26,6 +26,7 @@ UPLINK = 2.5e6
 ROUND_TRIP_SECONDS = 0.05
 COMMAND_SECONDS = 900.0
 Event = dict[str, Any]
+_CHECKOUT = Path(__file__).resolve().parents[1]  # for the scripts of the benchmarks
 
 
 class Computer(IntEnum):
@@ -40,10 +41,11 @@ MEMBERS = (Computer.ANN, Computer.BOB, Computer.EVE)
 
 @dataclass(frozen=True)
 class Group:
-    """The computers, whose files are in `folder`."""
+    """The computers, whose files are in `folder`, and which find published models in the Hub cache `models`."""
 
     folder: Path
     network: Homes
+    models: Path
 
     def home(self, computer: Computer) -> Path:
         """Return the user's home folder, in which commands run. Hydra's own is `hydra` within it."""
@@ -64,8 +66,8 @@ class Group:
             "HYDRA_BUSY_LIMIT": "1",
             "HYDRA_ON_BATTERY": "yes",
             "OMP_NUM_THREADS": "1",
-            "PYTHONPATH": str(Path(__file__).resolve().parents[1]),  # for the scripts of the benchmarks
-            "HF_HUB_CACHE": HF_HUB_CACHE,
+            "PYTHONPATH": os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(_CHECKOUT)])),
+            "HF_HUB_CACHE": str(self.models),
             "HF_HUB_OFFLINE": "1",  # no route leads out of the emulation
         }
         shell = [
@@ -87,7 +89,7 @@ class Group:
 
     def set_up(self) -> dict[str, Event]:
         """Start the host and the members' trainers, let Ann sponsor, and return the events of `host start`."""
-        started = self.run(Computer.HOST, "host", "start")
+        started = self.run(Computer.HOST, "host", "start", "--not-at-boot")
 
         def join(member: Computer) -> None:
             self.run(member, "volunteer", "start", started["invitation"]["link"], "--name", member.name.lower())
@@ -117,7 +119,7 @@ class Group:
         return pids
 
 
-def finish(command: supervisor.Child, seconds: float = COMMAND_SECONDS) -> dict[str, Event]:
+def finish(command: supervisor.Child, seconds: float | None = COMMAND_SECONDS) -> dict[str, Event]:
     """Wait for a command's success, and return its last event of each kind. Raises ProcessFailedError."""
     with contextlib.suppress(subprocess.TimeoutExpired):
         command.process.wait(seconds)
@@ -127,11 +129,11 @@ def finish(command: supervisor.Child, seconds: float = COMMAND_SECONDS) -> dict[
 
 
 @contextlib.contextmanager
-def group(folder: Path) -> Iterator[Group]:
+def group(folder: Path, models: Path = Path(HF_HUB_CACHE)) -> Iterator[Group]:
     """Yield the computers, and switch them off afterwards. Raises NamespacesUnavailableError."""
     sites = [Home(UPLINK, upnp=each is Computer.HOST, symmetric=each is Computer.EVE) for each in Computer]
     with Homes(sites, ROUND_TRIP_SECONDS) as network:
-        computers = Group(folder, network)
+        computers = Group(folder, network, models)
         try:
             yield computers
         finally:

@@ -60,3 +60,21 @@ def hear_next_clip(page: Page) -> str:
 def vote(page: Page, answer: str) -> None:
     """Tap the button with this `answer` under the recording that has been heard."""
     page.locator("#clip").get_by_role("button", name=answer).tap()
+
+
+def hear_part(phone: Page) -> str:
+    """Play the part that a phone shows, or else gets, to its end, and return its text."""
+    while phone.locator("#write").is_visible():  # an answer waits for the validator's check
+        phone.locator("#write").tap()
+        phone.locator("#write:visible, #part .play").wait_for()
+    expect(phone.get_by_role("button", name="It has no words")).to_be_disabled()
+    phone.locator("#part .play").tap()
+    expect(phone.get_by_role("button", name="It has no words")).to_be_enabled(timeout=TIMEOUT_MS)
+    return phone.get_by_label("What is said").input_value()
+
+
+def answer_part(phone: Page, button: str) -> None:
+    """Tap the `button` under the part that has been heard, and wait for the next part, if there is one."""
+    with phone.expect_response(lambda each: each.url.endswith("/texts") and "next" in (each.request.post_data or "")):
+        phone.locator("#part").get_by_role("button", name=button).tap()
+    phone.locator("#write:visible, #part .play").wait_for()

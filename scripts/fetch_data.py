@@ -48,6 +48,7 @@ DIGITS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight"
 SPEAKERS = ("george", "jackson", "lucas", "nicolas", "theo", "yweweler")
 TAKES = 20
 TEST_SENTENCES = 100
+NEW_SPEAKER, HEARD_SPEAKER = "kouarata", "abiayi"
 MAX_SPEECH_BYTES = 1500 * MEGABYTE
 
 
@@ -116,14 +117,65 @@ def read_sentences(repository: bytes) -> bytes:
         size = sum(source.getinfo(path).file_size for path in paths.values())
         if len(paths) <= TEST_SENTENCES or size > MAX_SPEECH_BYTES:
             raise HydraError(f"the archive has {len(paths)} recordings of {size:,} bytes", expected="about three hours")
-        shuffled = sorted(paths, key=lambda text: hashlib.sha256(text.encode()).digest())
+        shuffled = sorted(paths, key=digest_of)
         for split, texts in {"test": shuffled[:TEST_SENTENCES], "train": shuffled[TEST_SENTENCES:]}.items():
-            rows = [(f"{number:04}.wav", text, "s1") for number, text in enumerate(texts)]
-            for name, text, _ in rows:
-                with source.open(paths[text]) as file:
-                    add_file(target, f"{split}/{name}", file.read(MAX_FILE_BYTES))
-            add_file(target, f"{split}/metadata.csv", to_csv([("file_name", "text", "speaker"), *rows]))
+            add_recordings(target, split, source, [(paths[text], text, "s1") for text in texts])
     return packed.getvalue()
+
+
+def field_recordings(repository: bytes) -> bytes:
+    """Return a tar archive of the Mboshi corpus, as the audio folders `train` and `test`.
+
+    One speaker is only in `test`, and no sentence is in both. The rows are in the order of their names' digests.
+    """
+    packed = io.BytesIO()
+    found: dict[str, list[tuple[str, str, str]]] = {"train": [], "dev": []}
+    with zipfile.ZipFile(io.BytesIO(repository)) as source, tarfile.open(fileobj=packed, mode="w") as target:
+        for path in sorted(source.namelist(), key=lambda each: digest_of(PurePosixPath(each).name)):
+            match PurePosixPath(path).parts:
+                case (_root, "full_corpus_newsplit", "train" | "dev" as split, name) if name.endswith(".wav"):
+                    with source.open(path.removesuffix(".wav") + ".mb.cleaned") as file:
+                        found[split].append((path, file.read(MAX_FILE_BYTES).decode().strip(), name.partition("_")[0]))
+        new = [(path, text, "s2") for path, text, speaker in found["dev"] if speaker == NEW_SPEAKER]
+        heard = [(path, text, "s1") for path, text, speaker in found["dev"] if speaker == HEARD_SPEAKER]
+        if not (new and heard):
+            raise HydraError("the archive lacks a speaker", expected=f"{NEW_SPEAKER} and {HEARD_SPEAKER} in `dev`")
+        test = new + heard[:TEST_SENTENCES]
+        tested = {text for _, text, _ in test}
+        train = [
+            (path, text, "s1" if speaker == HEARD_SPEAKER else "s3")
+            for path, text, speaker in found["train"]
+            if speaker != NEW_SPEAKER and text not in tested
+        ]
+        add_recordings(target, "train", source, train)
+        add_recordings(target, "test", source, test)
+    return packed.getvalue()
+
+
+def digest_of(text: str) -> bytes:
+    """Return a key by which texts are shuffled in the same way on every machine."""
+    return hashlib.sha256(text.encode()).digest()
+
+
+def add_recordings(
+    target: tarfile.TarFile, folder: str, source: zipfile.ZipFile, recordings: Sequence[tuple[str, str, str]]
+) -> None:
+    """Append an audio folder of `recordings`, each of which is a path in `source`, a text and a speaker."""
+    rows = [("file_name", "text", "speaker")]
+    for number, (path, text, speaker) in enumerate(recordings):
+        with source.open(path) as file:
+            add_file(target, f"{folder}/{number:04}.wav", with_true_length(file.read(MAX_FILE_BYTES)))
+        rows.append((f"{number:04}.wav", text, speaker))
+    add_file(target, f"{folder}/metadata.csv", to_csv(rows))
+
+
+def with_true_length(recording: bytes) -> bytes:
+    """Return a WAV file with a new header. Some of Mboshi's state a wrong length, and would count as cut off."""
+    mended = io.BytesIO()
+    with wave.open(io.BytesIO(recording)) as source, wave.open(mended, "wb") as target:
+        target.setparams(source.getparams())
+        target.writeframes(source.readframes(source.getnframes()))
+    return mended.getvalue()
 
 
 def find_recordings(source: zipfile.ZipFile) -> dict[str, str]:
@@ -235,6 +287,14 @@ DATASETS = (
         "f7ae60f92e00ec6debd23a6088c31dbd2371eca3ffa0defaefb259924204aec6",
     ),
     Dataset(
+        data.FIELD_RECORDINGS,
+        ["https://github.com/besacier/mboshi-french-parallel-corpus/archive/HEAD.zip"],
+        None,  # the benchmarks' copy is compressed with Opus, and has its rows in another order
+        convert=field_recordings,
+        compress=True,
+        max_bytes=MAX_SPEECH_BYTES,
+    ),
+    Dataset(
         data.INTENTS,
         [f"{CLINC}/data_full.json", f"{CLINC}/domains.json"],
         "021a149b46d1db7c3bf7a7fdf07941abe059ad425df8792b44af8303614dd249",
@@ -311,7 +371,7 @@ def verified_files(dataset: Dataset) -> list[bytes]:
     if dataset.convert:
         try:
             files = [dataset.convert(*files)]
-        except (ValueError, KeyError, TypeError, csv.Error, zipfile.BadZipFile) as error:
+        except (ValueError, KeyError, TypeError, csv.Error, wave.Error, zipfile.BadZipFile) as error:
             raise HydraError(f"the download has an unexpected format: {error}") from error
     digest = hashlib.sha256(b"".join(files)).hexdigest()
     if dataset.sha256 and digest != dataset.sha256:

@@ -1,18 +1,20 @@
 """The scripted phones of `benchmarks.story`, which runs this module on a computer in the host's room.
 
-    python -m benchmarks.support.speakers record LINK FOLDER NOTES [--people 30]
+    python -m benchmarks.support.speakers record LINK FIELDWORK NOTES [--people 30]
     python -m benchmarks.support.speakers listen NOTES [--clips 20]
+    python -m benchmarks.support.speakers correct FIELDWORK NOTES
 
 In the first command, scripted people join with the class's LINK, and answer each sentence that the page gives them
-with its recording from FOLDER. A tenth of the recordings is spoiled. In the second, each person listens to some clips.
-The file NOTES holds a `Notes` document, which the first command adds to and the second one reads.
+with its recording from the folder FIELDWORK. A tenth of the recordings is spoiled. In the second, each person listens
+to some clips. In the third, some of them correct the drafts of the untranscribed recording.
+The file NOTES holds a `Notes` document, which the first command adds to and the others read.
 """
 
 import argparse
 import asyncio
+import base64
 import json
 import math
-import unicodedata
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -23,12 +25,13 @@ import msgspec
 import numpy as np
 
 from benchmarks.recording_quality import SPOILED, Spoiling, SpokenClip, spoil
+from benchmarks.support.fieldwork import Fieldwork, sentence_key
 from benchmarks.support.recording_phone import CLIPS_AT_ONCE, encode_recordings
-from harness import recognizers
 from harness.scripted_person import ScriptedPerson, playing_seconds
 from hydra_node.datasets import audio
 
 CAMPAIGN = 1
+WRITERS = 5
 LISTENER_ERROR = 0.05
 """The share of a listener's votes that are wrong, in either direction."""
 REASONS = {
@@ -46,11 +49,6 @@ class Notes(msgspec.Struct):
     links: list[str] = []
     sentences: set[str] = set()
     spoiled: dict[str, Spoiling] = {}
-
-
-def sentence_key(text: str) -> str:
-    """Return a sentence in a form that does not depend on its spacing, or on the encoding of its letters."""
-    return " ".join(unicodedata.normalize("NFC", text).split())
 
 
 def sentence_in(cells: Sequence[Mapping[str, str]]) -> str:
@@ -104,15 +102,8 @@ class RecordingSession:
                 clips -= len(prompts)
 
 
-def recordings_by_sentence(folder: Path) -> dict[str, Path]:
-    """Return the file of each recording in a `folder`, by the `sentence_key` of its text."""
-    listed = recognizers.list_recordings(folder)
-    return dict(zip(map(sentence_key, listed.texts), listed.paths, strict=True))
-
-
-async def record(link: str, folder: Path, people: int, notes: Notes) -> None:
-    """Let some `people` join with the class's `link`, and share the recordings in a `folder` equally."""
-    recordings = recordings_by_sentence(folder)
+async def record(link: str, recordings: Mapping[str, Path], people: int, notes: Notes) -> None:
+    """Let some `people` join with the class's `link`, and share the `recordings` of the sentences equally."""
     session = RecordingSession(recordings, np.random.default_rng(0), notes)
     for number in range(1, people + 1):
         async with ScriptedPerson.opening(link, f"Speaker {number}") as person:
@@ -150,22 +141,47 @@ async def listen_together(notes: Notes, clips: int) -> Counter[str]:
     return sum(await asyncio.gather(*listeners), Counter[str]())
 
 
+async def correct(link: str, fieldwork: Fieldwork) -> None:
+    """Let the person with this `link` write the corpus's text for each part, until no more drafts come."""
+    async with ScriptedPerson.opening(link) as person:
+
+        async def ask(action: str, **fields: str | int | None) -> Any:
+            return await person.ask("/texts", json.dumps({"action": action, **fields}).encode())
+
+        [number] = (each["number"] for each in (await ask("status"))["collections"])
+        checked_in_a_row = 0  # now and then, the page gives such a part although others wait
+        while checked_in_a_row < 2 and (part := await ask("next", collection=number)):
+            sound = base64.b64decode(part["clip"])
+            await asyncio.sleep(len(audio.from_bytes(sound)) / audio.SAMPLE_RATE)  # the page takes no earlier answer
+            await ask("write", collection=number, ticket=part["ticket"], text=fieldwork.said_in(sound))
+            checked_in_a_row = 0 if part["is_draft"] else checked_in_a_row + 1
+
+
+async def correct_together(notes: Notes, fieldwork: Fieldwork) -> None:
+    await asyncio.gather(*(correct(link, fieldwork) for link in notes.links[:WRITERS]))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     commands = parser.add_subparsers(dest="command", required=True)
     recording = commands.add_parser("record")
     recording.add_argument("link")
-    recording.add_argument("folder", type=Path)
+    recording.add_argument("fieldwork", type=Path)
     recording.add_argument("notes", type=Path)
     recording.add_argument("--people", type=int, default=30)
     listening = commands.add_parser("listen")
     listening.add_argument("notes", type=Path)
     listening.add_argument("--clips", type=int, default=20)
+    correcting = commands.add_parser("correct")
+    correcting.add_argument("fieldwork", type=Path)
+    correcting.add_argument("notes", type=Path)
     options = parser.parse_args()
     notes = msgspec.json.decode(options.notes.read_bytes(), type=Notes)
     if options.command == "record":
-        asyncio.run(record(options.link, options.folder, options.people, notes))
+        asyncio.run(record(options.link, Fieldwork(options.fieldwork).recordings_by_sentence(), options.people, notes))
         options.notes.write_bytes(msgspec.json.encode(notes))
+    elif options.command == "correct":
+        asyncio.run(correct_together(notes, Fieldwork(options.fieldwork)))
     else:
         verdicts = asyncio.run(listen_together(notes, options.clips))
         print(json.dumps({"event": "listened", "votes": verdicts.total(), "verdicts": verdicts}))

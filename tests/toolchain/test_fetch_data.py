@@ -154,6 +154,24 @@ def test_read_sentences_are_split_without_damaged_files_or_repeats(
     assert [path.read_bytes() for path in train.paths + test.paths] == [sound, sound]
 
 
+def test_field_recordings_keep_a_speaker_and_the_test_sentences_out_of_training(
+    publish: Publish, tmp_path: Path
+) -> None:
+    texts = {"train/abiayi_1": "wá", "train/abiayi_2": "ngá", "train/martial_1": "mɛ", "train/kouarata_1": "oso"}
+    texts |= {"dev/kouarata_2": "ngá", "dev/abiayi_3": "ibá", "all/abiayi_1": "wá"}
+    sound, repository = tone(440, 1), io.BytesIO()
+    with zipfile.ZipFile(repository, "w") as archive:
+        for name, text in texts.items():
+            archive.writestr(f"root/full_corpus_newsplit/{name}.wav", audio.encode(sound)[:-16_000])
+            archive.writestr(f"root/full_corpus_newsplit/{name}.mb.cleaned", f"{text}\n")
+    assert fetch_missing([publish(BY_NAME[data.FIELD_RECORDINGS], [repository.getvalue()])], tmp_path) == []
+    folder = recognizers.unpack(tmp_path / data.FIELD_RECORDINGS, tmp_path / "unpacked")
+    train, test = (recognizers.list_recordings(folder / split) for split in ("train", "test"))
+    assert dict(zip(train.texts, train.speakers, strict=True)) == {"wá": "s1", "mɛ": "s3"}
+    assert (test.texts, test.speakers) == (["ngá", "ibá"], ["s2", "s1"])
+    assert [path.read_bytes() for path in train.paths] == [audio.encode(sound[:-8000])] * 2
+
+
 @pytest.mark.parametrize("sentences", [0, 200])
 def test_an_archive_with_no_speech_or_far_too_much_is_refused(sentences: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fetch_data, "MAX_SPEECH_BYTES", 10**6)

@@ -12,6 +12,7 @@ from hydra_node.hosting import sharing
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import MemberBook
 from hydra_node.hosting.network import HostedNetwork, InvitationLinks
+from hydra_node.roles.sponsor.retraining import can_go_on_quickly
 from hydra_node.session.own_host import HOST_FOLDER
 
 
@@ -35,12 +36,14 @@ def describe_group(client: Client, network: HostedNetwork, *, with_members: bool
         return group
     status, folder = network.status(), HostFolder(client.config.home / HOST_FOLDER)
     members = network.members() if with_members else []
+    speech_models = sharing.speech_models(folder)
     return group | {
         "problems": status.problems,
         "advice": status.advice,
         "invitations": [_invitation(each) for each in status.invitations],
         "code_names": MemberBook.load(folder.members_file).invitation_names(),
-        "speech_models": list(sharing.speech_models(folder).items()),
+        "speech_models": list(speech_models.items()),
+        "quick_starts": [number for number in speech_models if can_go_on_quickly(client.config.home, number)],
         "shared_job": sharing.shared_job(folder),
         "people": network.people(),
         "members": [asdict(each) | {"is_owner": each.address == client.address} for each in members],

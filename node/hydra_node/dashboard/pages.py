@@ -135,11 +135,11 @@ def describe_machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]
     }
 
 
-def describe_task(task: SavedTask, action: PageAction, status: TaskStatus) -> dict[str, Any]:
+def describe_task(view: ChainView, task: SavedTask, action: PageAction, status: TaskStatus) -> dict[str, Any]:
     """Return the JSON of one of the dashboard's background tasks: its status, and its form's fields under `action`."""
     described = msgspec.structs.asdict(status) | {"action": action, "can_cancel": action.can_cancel}
     if outcome := status.result.get("outcome"):
-        described["result"] = {"outcome": training.describe_outcome(msgspec.convert(outcome, Outcome))}
+        described["result"] = {"outcome": training.describe_comparison(view, msgspec.convert(outcome, Outcome))}
     if plan := status.result.get("plan"):
         described["result"] = {"plan": plan | {"message": without_flags(plan["message"])}}
     if task.is_canceled:

@@ -124,16 +124,14 @@ class Dashboard(WebServer):
     def _render(self, path: str, job: str) -> dict[str, Any]:
         # The tasks come first. One that has opened a job is then never seen before the chain has that job.
         found = self._runner.tasks()
-        tasks = {
-            name: pages.describe_task(task, action, status) | self._download_of(task)
-            for name, (task, action, status) in found.items()
-        }
+        downloads = {name: self._download_of(task) for name, (task, _, _) in found.items()}
         collection = self._reviews.ledger.collection(int(job)) if job else None
         number = collection.number if collection else int(job or 0)
         download = ExportDataset(number=number).task_name if job else "datasets"
         for each in {number, *(found[download][1].copied_campaigns if download in found else ())}:
             self._reviews.update(each)
         with self._watcher.snapshot(overview=not job) as view:
+            tasks = {name: pages.describe_task(view, *each) | downloads[name] for name, each in found.items()}
             if path == "/machine":
                 page: dict[str, Any] | None = pages.describe_machine(view, self._client.volunteer.status())
             else:

@@ -17,6 +17,7 @@ from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.evaluation import outcome_text, validation_text
 from hydra_node.evaluation.curve import ValidationCurve
 from hydra_node.evaluation.results import MIN_ROWS, Assessment, Outcome, Slice, SliceKind
+from hydra_node.evaluation.speakers import rename_in_outcome
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
@@ -251,9 +252,20 @@ def _assessment(view: ChainView, curve: ValidationCurve) -> dict[str, Any] | Non
     return {"conclusion": conclusion, "has_failed": False, "scores": scores, "caveats": [], "examples": []}
 
 
+def _names_by_pseudonym(view: ChainView) -> dict[str, str]:
+    """Return the names that the organizer knows for the speakers in a model's results."""
+    return {pseudonym(view.reviews.network, account): name for account, name in view.names.items()}
+
+
+def describe_comparison(view: ChainView, outcome: Outcome) -> dict[str, Any] | None:
+    """Return the JSON of a comparison of two jobs, with known speakers' names for pseudonyms."""
+    names = _names_by_pseudonym(view)
+    return describe_outcome(rename_in_outcome(outcome, lambda each: names.get(each, each)))
+
+
 def _as_outcome(view: ChainView, assessment: Assessment) -> Outcome:
     """Convert a job's validation results to the format of test results, with known speakers' names for pseudonyms."""
-    names = {pseudonym(view.reviews.network, account): name for account, name in view.names.items()}
+    names = _names_by_pseudonym(view)
     slices = []
     for part in (*assessment.voices[1:], *assessment.classes):
         _, _, value = part.name.partition("=")  # of "speaker=person-1a2b" or "class=positive"

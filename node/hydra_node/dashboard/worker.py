@@ -51,7 +51,9 @@ class _Reporter:
             elif isinstance(event, Notice) and event.topic in _OPENED and event.job and self.action.opens_job:
                 self.status.opened = event.job
             elif (is_warning or isinstance(event, Note | Planning)) and text and text not in self.status.notes:
-                self.status.notes = [*self.status.notes, text][:MAX_NOTES]
+                # A job on recordings repeats the warning of their files, and adds who gets them.
+                others = (each for each in self.status.notes if not text.endswith(each.removeprefix("WARNING")))
+                self.status.notes = [*(others if is_warning else self.status.notes), text][:MAX_NOTES]
             else:
                 return
             self.task.save_status(self.status)

@@ -109,15 +109,17 @@ def combine(
     # Of a row that a file shares with a campaign's reference, only the file's copy has the kept columns.
     parts.sort(key=lambda part: -len(part.kept))
     selections = list(_select_new_rows(parts, columns))
-    for part, is_new in zip(parts, selections, strict=True):
-        report(_describe(part, sum(is_new), wanted))
-        if absent := sorted(gaps.keys() - {*part.kept_names, audio.RECORDING_COLUMN, audio.DRAFT_COLUMN}):
-            report(f"{part.name}: its rows have no value for {abbreviate(absent)}")
     # Without their speakers, the recordings of two campaigns could no longer be tested on new voices.
     speaker_column = ""
     campaigns = [part.data for part in parts if isinstance(part.data, sharded.CampaignDataset)]
     if any(campaign.has_recordings for campaign in campaigns):
         speaker_column = next(iter(audio.speaker_columns(gaps)), "speaker_id")
+    for part, is_new in zip(parts, selections, strict=True):
+        report(_describe(part, sum(is_new), wanted))
+        filled = [speaker_column] if any(part.data is each for each in campaigns) else []
+        if absent := sorted(gaps.keys() - {*part.kept_names, *filled, audio.RECORDING_COLUMN, audio.DRAFT_COLUMN}):
+            report(f"{part.name}: its rows have no value for {abbreviate(absent)}")
+    if speaker_column:
         gaps[speaker_column] = None
 
     def rows() -> Iterator[Row]:

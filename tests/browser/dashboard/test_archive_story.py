@@ -11,7 +11,7 @@ from playwright.sync_api import Page, expect
 
 from harness.microphone import Microphone
 from harness.organizer_page import SLOW_MS
-from harness.phone_page import TIMEOUT_MS, join_page, new_phone, open_page, shows, submit
+from harness.phone_page import TIMEOUT_MS, answer_part, hear_part, join_page, new_phone, open_page, shows, submit
 from hydra_node import Client, Config
 from hydra_node.datasets import audio, sharded
 from hydra_node.datasets.columns import with_role
@@ -46,23 +46,6 @@ def start_collection(organizer: Organizer, kind: str, field: str, files: list[Pa
     organizer.check_view(f"collect-{title}")
     organizer.press("Start collecting")
     organizer.sees("#job-title", title)
-
-
-def hear_part(phone: Page) -> str:
-    """Play the part that a phone shows, or else gets, to its end, and return its text."""
-    while phone.locator("#write").is_visible():  # an answer waits for the validator's check
-        phone.locator("#write").tap()
-        phone.locator("#write:visible, #part .play").wait_for()
-    expect(phone.get_by_role("button", name="It has no words")).to_be_disabled()
-    phone.locator("#part .play").tap()
-    expect(phone.get_by_role("button", name="It has no words")).to_be_enabled(timeout=TIMEOUT_MS)
-    return phone.get_by_label("What is said").input_value()
-
-
-def answer_part(phone: Page, button: str) -> None:
-    with phone.expect_response(lambda each: each.url.endswith("/texts") and "next" in (each.request.post_data or "")):
-        phone.locator("#part").get_by_role("button", name=button).tap()
-    phone.locator("#write:visible, #part .play").wait_for()
 
 
 def write_part(phone: Page, text: str) -> None:
@@ -179,6 +162,10 @@ def test_an_archive_is_drafted_corrected_and_trained_on(tmp_path: Path, monkeypa
         organizer.press("Share the model")
         organizer.sees("#job-sharing", "can now dictate")
         organizer.check_view("trained-again")
+        expect(page.locator("#drafts")).to_be_visible()
+        page.goto(page.url.replace("job/4", f"job/{ARCHIVE}"))
+        page.get_by_role("button", name="Adapt the model quickly").wait_for()
+        expect(page.locator("#drafts")).to_be_hidden()  # which is the job's
 
         chidi.reload()
         chidi.locator("#dictation").wait_for()

@@ -11,7 +11,7 @@ import pytest
 import yaml
 from msgspec.structs import replace
 
-from hydra_node.datasets import audio, campaign_manifest, exporting, items, sharded
+from hydra_node.datasets import audio, campaign_manifest, combining, exporting, items, sharded
 from hydra_node.datasets.campaign_manifest import CheckResult, Correction, Manifest, ManifestEntry, RowCheck
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import InvalidDataError
@@ -86,6 +86,19 @@ def test_every_recording_is_in_one_split_and_the_test_has_new_voices_and_sentenc
     for column in ("speaker_id", "text"):
         trained, tested = ({row[column] for row in splits[name]} for name in ("train", "test"))
         assert tested and trained.isdisjoint(tested)
+
+
+def test_a_campaign_beside_files_with_speakers_is_not_said_to_lack_its_own(tmp_path: Path) -> None:
+    store, notes = Memory(), list[str]()
+    campaign = collect(store, columns_of(tmp_path / "reference", "dialect"), [1, 2])
+    row = {"audio": clip(7), "text": "from a file", "speaker": "ada"}
+    files = sharded.write(
+        store, [*campaign.used_columns(), Column("speaker", "text", "unused")], [row], license_name=""
+    )
+    sources = {"collection": campaign, "archive": sharded.open_dataset(store, files)}
+    combined = sharded.open_dataset(store, combining.combine(store, sources, notes.append, keep=["speaker"]))
+    assert len({each["speaker"] for each in combined}) == 3
+    assert not [each for each in notes if "no value" in each]
 
 
 def test_rows_carry_their_checks_and_corrections(published: Path) -> None:

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from huggingface_hub import constants
 from huggingface_hub.utils._shared_blobs import shared_blob_path
 
 from hydra_node.errors import HydraError
@@ -55,3 +56,12 @@ def test_a_snapshot_may_link_to_no_other_file_near_its_cache(snapshot: Path, tmp
 def test_the_license_of_a_base_model(snapshot: Path, header: str, expected: str) -> None:
     (snapshot / "README.md").write_text(f"---\n{header}\n---\n")
     assert locate(str(snapshot), print)[1]["model_license"] == expected
+
+
+def test_without_the_internet_a_missing_model_is_not_called_misspelled(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path))
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
+    with pytest.raises(HydraError, match=r"does not have the model 'openai/whisper-tiny'.*connect it to the internet"):
+        locate("openai/whisper-tiny", print)

@@ -23,7 +23,7 @@ export function clear() {
     place.replaceChildren();
     place.removeAttribute("data-key");
   }
-  for (const id of ["reopen", "job-sentences", "job-texts", "consent"]) at(id).hidden = true;
+  for (const id of ["drafts", "reopen", "job-sentences", "job-texts", "consent"]) at(id).hidden = true;
   delete at("job-page").dataset.stage;
   show("job-title", "Loading …");
 }

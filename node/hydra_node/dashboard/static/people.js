@@ -176,7 +176,9 @@ export function computersPanel({ computers }, volunteering, members = []) {
   return panel(
     "Computers",
     table("Computers", [...COMPUTER_COLUMNS, ...(members.length > 0 ? memberColumns : [])], computers),
-    hint("For speech, a confirmed person lends a laptop by opening their link on it, and pressing “Start computing”."),
+    hint(
+      "The best speech model needs laptops with Hydra installed. For a smaller one, a confirmed person can lend a laptop by opening their link on it, and pressing “Start computing”.",
+    ),
     volunteering,
   );
 }

@@ -172,7 +172,7 @@ export function showTranscripts(page, tasks, group) {
   ]);
   showAddition(tasks[`recordings-${number}`]);
   showDownload(tasks[`transcripts-${number}`]);
-  showTraining(tasks[`again-${number}`], models[0]?.[0]);
+  showTraining(tasks[`again-${number}`], models[0]?.[0], group?.quick_starts ?? []);
 }
 
 function showAddition(task) {
@@ -199,16 +199,22 @@ function showDownload(task) {
 }
 
 /** Offer to repeat the job `earlier` with the texts so far. When the new job has opened, go to its page. */
-function showTraining(task, earlier) {
+function showTraining(task, earlier, quickStarts) {
   if (isAwaitingJob && task?.result.job) location.hash = `#job/${task.result.job}`;
   isAwaitingJob = task?.state === "running";
   const isUseful = earlier && latest && checked(latest.counts) > 0 && !isAwaitingJob;
-  const start = () => startTask({ action: "again", number: shown.number, earlier });
-  update("texts-again", [isUseful, earlier, task], () => [
+  const hasQuick = quickStarts.includes(earlier);
+  const start = (quick) => () => startTask({ action: "again", number: shown.number, earlier, quick });
+  update("texts-again", [isUseful, earlier, hasQuick, task], () => [
     isUseful && [
-      buttonBar(button("again", "Train again", start)),
+      buttonBar(
+        button("again", "Train again", start(false)),
+        hasQuick && button("again-quickly", "Adapt the model quickly", start(true), { kind: "plain" }),
+      ),
       hint(
-        `This repeats job ${earlier} with the checked texts too, and then tests both models on the same recordings.`,
+        `“Train again” repeats the whole training of job ${earlier} with the checked texts too. `,
+        hasQuick && "Adapting goes on from that job's model, and trains only its last layers. ",
+        "Hydra then tests both models on the same recordings.",
       ),
     ],
     progress(`again-${shown.number}`, task),

@@ -95,6 +95,7 @@ class TrainAgain(_OnOneCollection, tag="again"):
 
     opens_job = True
     earlier: Number
+    quick: bool = False
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
         collections = readable_collections(client.session)
@@ -105,5 +106,5 @@ class TrainAgain(_OnOneCollection, tag="again"):
         for other in set(folder.glob("choice-*")) - {notes}:
             filesystem.remove(other)
         filesystem.private_directory(notes)
-        request = request_again(client.session, collection, self.earlier, notes, self.request_id)
+        request = request_again(client.session, collection, self.earlier, notes, self.request_id, is_quick=self.quick)
         return {"job": client.create_job(request).number}

@@ -13,6 +13,7 @@ import huggingface_hub
 import safetensors
 import torch
 import transformers
+from huggingface_hub.errors import HfHubHTTPError, LocalEntryNotFoundError
 from torch import nn
 from transformers.pytorch_utils import Conv1D
 
@@ -100,11 +101,19 @@ def _download(name: str, revision: str, patterns: Sequence[str]) -> Path:
     source = f"{name}@{revision}" if revision else name
     remedy = "check the name (OWNER/NAME) and the connection; a gated model needs: hf auth login"
     with translate_library_errors(f"find {source!r} as a folder or on the Hugging Face Hub", remedy):
-        return Path(
-            huggingface_hub.snapshot_download(
-                name, revision=revision or None, allow_patterns=list(patterns), ignore_patterns=["*/*"]
+        try:
+            return Path(
+                huggingface_hub.snapshot_download(
+                    name, revision=revision or None, allow_patterns=list(patterns), ignore_patterns=["*/*"]
+                )
             )
-        )
+        except LocalEntryNotFoundError as error:  # as in the field, where an organizer has never named this model
+            if isinstance(error.__cause__, HfHubHTTPError):  # the Hub has answered, such as that it lacks the revision
+                raise
+            raise UnsupportedModelError(
+                f"this computer does not have the model {source!r}, and cannot reach the Hugging Face Hub",
+                remedy="connect it to the internet, and try again; a model is downloaded only once",
+            ) from error
 
 
 def is_untrained(folder: Path) -> bool:

@@ -2,6 +2,9 @@
 
 The earlier job's own files, such as an hour of ELAN's annotations, stay part of the data. What it had from collections
 is read anew, so that it has the corrections and lacks what was dropped or withdrawn.
+
+A quick job from the published encoder would be worse than a default job before it, whatever the corrections. So the
+quick one goes on from the earlier job's model, whose tuned layers it keeps.
 """
 
 import contextlib
@@ -16,6 +19,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.store_client import StoreClient
+from hydra_node.models.exported.ctc_decoding import DECODING_FILE
 from hydra_node.protocol.jobs.job_files import load_spec
 from hydra_node.roles.participant.datasets import run_with_peers
 from hydra_node.roles.participant.stored_datasets import is_complete, successor_of
@@ -35,17 +39,30 @@ from hydra_node.system import filesystem
 _PLAN_ANEW = "press “Train on it”, and choose the data yourself"
 
 
-def request_again(session: Session, collection: Collection, earlier: int, notes: Path, request_id: str) -> JobRequest:
+def can_go_on_quickly(home: Path, number: int) -> bool:
+    """Return whether the host in Hydra's `home` keeps a model of a job that a quick job can train further."""
+    return (model_folder(home, number) / DECODING_FILE).is_file()
+
+
+def request_again(
+    session: Session, collection: Collection, earlier: int, notes: Path, request_id: str, *, is_quick: bool = False
+) -> JobRequest:
     """Return the request for a job with the options and the data of the job `earlier`, and with a collection. Blocking.
 
     The choice of data is saved in the folder `notes`, so that a repeated call returns an equal request.
+    If `is_quick`, the job trains only the last layers of the earlier job's model.
 
     Raises:
         HydraError: This computer no longer has the earlier job's options or files, or the collection has no data.
     """
-    saved = None if kept_instead_of_job(session, earlier) else _first_request(session, earlier)
+    saved = _first_request(session, earlier)
     if saved is None:
         raise HydraError(f"this computer no longer knows how job {earlier} was started", remedy=_PLAN_ANEW)
+    if is_quick:
+        if not can_go_on_quickly(session.config.home, earlier):
+            raise HydraError(f"a quick job cannot go on from the model of job {earlier}", remedy="press “Train again”")
+        training = replace(saved.training, quick=True, lora=None)
+        saved = replace(saved, model=model_folder(session.config.home, earlier), training=training)
     data = load_record(notes / "data.json", list[str])
     if data is None:
         data = _current_data(session, collection, earlier)
@@ -59,8 +76,14 @@ def request_again(session: Session, collection: Collection, earlier: int, notes:
 
 
 def _first_request(session: Session, number: int) -> JobRequest | None:
-    """Return the options of a job or, if it has only finished one that a withdrawal has stopped, those of that one."""
+    """Return the options of a job or, if it has only gone on from a stopped job or a kept model, those of that job."""
+    if kept_instead_of_job(session, number):
+        return None
     saved = load_request(RunFolder.of_job(session.config.home, session.reader, number), data="none yet")
+    if saved and isinstance(saved.model, str):
+        start = Path(saved.model)
+        if start.name.isdecimal() and start == model_folder(session.config.home, int(start.name)).resolve():
+            return _first_request(session, int(start.name))
     stopped = re.match(r"after job (\d+) ", saved.request_id) if saved else None
     return _first_request(session, int(stopped[1])) if stopped else saved
 

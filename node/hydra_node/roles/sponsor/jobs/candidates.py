@@ -169,6 +169,11 @@ class ExportCandidates:
             folder = self._save("untrained", self.program.read_parameters())
             if self._speech:
                 self._speech.restore_start(folder)
+            if self._speech and self._speech.uses_ngrams and not self._speech.starts_mute():
+                from hydra_node.evaluation.decoding import write_ngrams
+
+                # An earlier job's model has n-grams too. Without any, it would lose to a job that has learned nothing.
+                write_ngrams(folder, [*self._transcripts, *self._validation.written], None)
             return folder
         needs_pretrained_model = validation.baseline.method == BaselineMethod.EMBEDDINGS
         folder = self._save("free", self.program.read_parameters() if needs_pretrained_model else None)
