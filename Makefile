@@ -200,7 +200,7 @@ $(UV):
 	@$(PIP) install $(PIP_ARGS) -c $(LOCK) uv
 
 $(VENV)/pyvenv.cfg: .python-version | $(UV)
-	@$(UV) venv --quiet --clear $(VENV)
+	@$(UV) venv --quiet --clear --seed $(VENV)
 
 $(LIBRARIES): pyproject.toml $(LOCK) $(VENV)/pyvenv.cfg
 	@echo "Installing Hydra into $(VENV)"

@@ -135,7 +135,7 @@ async def submit_together(link: str, count: int, number: int, page: psutil.Proce
         with throttled(page, cores):
             async with in_background(stall(staller, number), load_pages(newcomer, page_seconds)):
                 began = time.monotonic()
-                await asyncio.gather(*map(submit, phones, bodies))
+                await asyncio.gather(*map(submit, phones, bodies, strict=True))
                 published_at = time.monotonic()
     return {
         "thanked": len(thanked_at) / count,

@@ -80,7 +80,7 @@ class Case:
     people: int
     has_model: bool = True
 
-    def scaled(self, factor: float) -> "Case":
+    def scaled(self, factor: float) -> Case:
         """Return the case with a share of its clips, and with no more people than have a submission to make."""
         clips = max(1, round(factor * self.clips))
         return replace(self, clips=clips, people=min(self.people, math.ceil(clips / CLIPS_AT_ONCE)))

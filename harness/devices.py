@@ -43,7 +43,7 @@ class Device:
     place: int
     per_sample: float
 
-    def delay(self, other: "Device") -> float:
+    def delay(self, other: Device) -> float:
         """Return the one-way latency, in seconds."""
         return float(ROUND_TRIPS[self.place, other.place] + self.last_mile + other.last_mile) / 2
 

@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Sequence
 from enum import StrEnum, auto
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 from transformers.models.auto import modeling_auto
@@ -27,8 +27,6 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.estimate import PARAMETERS_PER_SECOND
 from hydra_node.protocol.jobs.job_files import load_spec
 from hydra_node.system.supervisor import Event
-
-T = TypeVar("T")
 
 MIN_STEPS = 8
 MAX_STEPS = 60
@@ -138,7 +136,7 @@ def _schedule(cluster: Cluster, plan: Event, given: argparse.Namespace, seconds:
     return Schedule(given.steps or math.ceil(steps), batch, split)
 
 
-async def export_and_read(cluster: Cluster, outcome: Outcome, read: Callable[[IpfsClient, TrainingSpec], T]) -> T:
+async def export_and_read[T](cluster: Cluster, outcome: Outcome, read: Callable[[IpfsClient, TrainingSpec], T]) -> T:
     """Export the job into the cluster's folder `model`, and then call `read` on the sponsor's store and the spec."""
     if not cluster[SPONSOR].last("model"):  # which `job create --out` reports
         await cluster.command("job", "export", str(outcome.job), "--out", str(cluster.folder / "model"))

@@ -12,7 +12,7 @@ def emit(**fields: object) -> None:
     sys.stdout.flush()
 
 
-def receive(process: "subprocess.Popen[str]", who: str) -> Any:
+def receive(process: subprocess.Popen[str], who: str) -> Any:
     """Read a worker's next message, or abort the benchmark if the worker has exited."""
     assert process.stdout is not None
     line = process.stdout.readline()

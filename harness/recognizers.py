@@ -43,8 +43,6 @@ class Recordings(NamedTuple):
 def unpack(archive: Path, folder: Path) -> Path:
     """Extract an archive into a folder, and return the directory that holds `train` and `test`."""
     with tarfile.open(archive) as opened:
-        # Python has filters only since 3.11.4, and Debian 12 ships 3.11.2.
-        opened.extraction_filter = getattr(tarfile, "data_filter", None)
         opened.extractall(folder)
     found = next(folder.glob("**/train/metadata.csv"), None)
     if found is None:

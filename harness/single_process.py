@@ -19,7 +19,7 @@ class EvalResult(NamedTuple):
     accuracy: float
 
     @classmethod
-    def of(cls, scores: Iterable[Score]) -> "EvalResult":
+    def of(cls, scores: Iterable[Score]) -> EvalResult:
         """Average over the labels or tokens of several batches."""
         loss = correct = targets = 0.0
         for score in scores:

@@ -8,7 +8,7 @@ import itertools
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self
 
 import numpy as np
 
@@ -17,8 +17,6 @@ from harness.lots import Corpus, Lot
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.coverage import distinct_items
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
-
-T = TypeVar("T")
 
 RARE_EXAMPLES = 3
 MAX_CLASSES, MAX_REFERENCE, MAX_LOT, MAX_TESTED = 10, 500, 100, 200
@@ -151,7 +149,7 @@ def _attributes(corpus: Corpus, items: Lot) -> list[int]:
     return [0] * len(items)
 
 
-def _shuffled(values: Sequence[T], random: np.random.Generator) -> list[T]:
+def _shuffled[T](values: Sequence[T], random: np.random.Generator) -> list[T]:
     return [values[place] for place in random.permutation(len(values))]
 
 

@@ -37,7 +37,7 @@ class VirtualSelector(selectors.DefaultSelector):
 class VirtualLoop(asyncio.SelectorEventLoop):
     """An event loop in virtual time whose datagrams go through `network`."""
 
-    def __init__(self, network: "Network") -> None:
+    def __init__(self, network: Network) -> None:
         self.virtual_selector = VirtualSelector()
         super().__init__(self.virtual_selector)
         self.network = network
@@ -71,7 +71,7 @@ def fake_verify(peer_id: str, message: bytes, signature: bytes, *, domain: str) 
 class VirtualTransport(asyncio.DatagramTransport):
     """One node's socket."""
 
-    def __init__(self, network: "Network", address: Address) -> None:
+    def __init__(self, network: Network, address: Address) -> None:
         super().__init__()
         self._network = network
         self._address = address
@@ -118,7 +118,7 @@ class Network:
 class MeasuredLookup(LookupState):
     """A lookup that records the hop count to each node."""
 
-    newest: ContextVar["MeasuredLookup"] = ContextVar("newest")
+    newest: ContextVar[MeasuredLookup] = ContextVar("newest")
     """The current task's latest lookup."""
 
     def __init__(self, target: bytes, own_id: bytes, start: Iterable[Contact], **bounds: int) -> None:
@@ -147,7 +147,7 @@ class Node:
     name: str
     dht: Dht
     address: Address
-    task: "asyncio.Task[None] | None" = None
+    task: asyncio.Task[None] | None = None
 
 
 class World:
@@ -160,7 +160,7 @@ class World:
         self.hops: list[int] = []
         self._count = 0
 
-    def run(self, scenario: Callable[["World"], Coroutine[Any, Any, None]]) -> None:
+    def run(self, scenario: Callable[[World], Coroutine[Any, Any, None]]) -> None:
         """Run a scenario to completion."""
         loop = VirtualLoop(self.network)
         with (
@@ -173,7 +173,7 @@ class World:
             finally:
                 loop.close()
 
-    async def _run_scenario(self, scenario: Callable[["World"], Coroutine[Any, Any, None]]) -> None:
+    async def _run_scenario(self, scenario: Callable[[World], Coroutine[Any, Any, None]]) -> None:
         try:
             await scenario(self)
         finally:

@@ -73,7 +73,7 @@ class VirtualGateway(Model):
     def device(self) -> str:
         return "virtual"
 
-    def connect(self, number: int, device: Device) -> "Phone":
+    def connect(self, number: int, device: Device) -> Phone:
         """Add a phone with the key `number`."""
         phone = Phone(self, device, account_of(number))
         phone.connect()

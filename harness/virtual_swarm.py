@@ -120,7 +120,7 @@ class Machine:
     woken_for: float = float("inf")
     sent: Counter[str] = field(default_factory=Counter)
     left: dict[object, float] = field(default_factory=dict)
-    waiting: deque["Transfer"] = field(default_factory=deque)
+    waiting: deque[Transfer] = field(default_factory=deque)
     sending: bool = False
 
 

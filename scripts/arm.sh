@@ -25,8 +25,7 @@ micromamba create --yes --quiet --no-pyc --prefix "$cpython" --platform linux-aa
     python="$version" sysroot_linux-aarch64=2.28 libstdcxx
 
 sed "s/^torch==.*/torch==$torch/" requirements.lock >"$folder/constraints.txt"
-# With another project directory, uv does not read the pin of torch in pyproject.toml.
-.venv/bin/uv pip install --quiet --project / --python .venv/bin/python --target "$packages" --compile-bytecode \
+.venv/bin/uv pip install --quiet --python .venv/bin/python --target "$packages" --compile-bytecode \
     --constraints "$folder/constraints.txt" --python-platform aarch64-manylinux_2_28 --editable '.[sponsor]'
 
 cat >"$folder/python" <<'END'

@@ -12,10 +12,7 @@ script instead creates the following from the installed npm packages:
     HOME=$PWD/.home PATH=$PWD/.home/bin:$PATH .venv-contracts/bin/brownie test tests/contracts --network hydra-test
 """
 
-from __future__ import annotations
-
 import argparse
-import importlib.util
 import json
 import shlex
 import shutil

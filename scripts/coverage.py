@@ -5,8 +5,6 @@
 Coverage is measured on an unoptimized build. Only the unit tests count.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import defaultdict

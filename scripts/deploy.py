@@ -11,8 +11,6 @@ The deployer is the chain's first account, or the keystore file $HYDRA_KEYSTORE 
 $HYDRA_PASSWORD_FILE.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys
@@ -58,7 +56,7 @@ def read_record(path: Path) -> dict[str, Any]:
         expected = plan.addresses_of(origin["factory"], plan.parse_values(origin["parameters"]))
     except FileNotFoundError:
         raise DeploymentError(f"there is no deployment file {path}", remedy="deploy first") from None
-    except (ValueError, TypeError, KeyError, AttributeError):
+    except ValueError, TypeError, KeyError, AttributeError:
         raise DeploymentError(f"the deployment file {path} is corrupt", remedy="restore it") from None
     if chain_id != chain.id:
         raise DeploymentError(f"{path} is for chain {chain_id}", expected=f"chain {chain.id}")

@@ -198,7 +198,7 @@ def has_sound(source: zipfile.ZipFile, path: str) -> bool:
     try:
         with source.open(path) as file, wave.open(file) as sound:
             return sound.getnframes() > 0
-    except (wave.Error, EOFError):
+    except wave.Error, EOFError:
         return False
 
 

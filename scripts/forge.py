@@ -3,8 +3,6 @@
 python scripts/forge.py test
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -6,8 +6,6 @@ RECIPIENTS is a JSON file of minimum balances: {ADDRESS: {"ether": "0.5", "token
 so the script is idempotent. DEPLOYMENT and the deployer are as in `deploy.py`; the deployer must hold the tokens.
 """
 
-from __future__ import annotations
-
 import json
 from decimal import Context, Inexact, InvalidOperation
 from pathlib import Path
@@ -28,7 +26,7 @@ def to_wei(text: Any, place: str) -> int:
         if amount < 0 or amount != amount.to_integral_value(context=EXACT):
             raise InvalidOperation
         return int(amount)
-    except (InvalidOperation, Inexact, OverflowError, ValueError):
+    except InvalidOperation, Inexact, OverflowError, ValueError:
         raise DeploymentError(
             f'{place} is {str(text)[:80]!r}; expected an amount such as "0.5", with at most {DECIMALS} decimals'
         ) from None

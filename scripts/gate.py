@@ -50,7 +50,7 @@ class Tally:
     skipped: int = 0
     failures: list[Failure] = field(default_factory=list)
 
-    def add(self, other: "Tally") -> None:
+    def add(self, other: Tally) -> None:
         self.passed += other.passed
         self.skipped += other.skipped
         self.failures += other.failures

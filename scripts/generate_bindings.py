@@ -8,8 +8,6 @@ Only what `FUNCTIONS` and `EVENTS` list is generated. Add a name when production
 other functions through `Contract.view` and `Contract.send`.
 """
 
-from __future__ import annotations
-
 import builtins
 import itertools
 import keyword

@@ -6,8 +6,6 @@ Guards (reverts, range checks and modifiers) are found in the sources, and `RULE
 tests/forge/System.sol deploys a mutant from the environment, so neither the sources nor Forge's build change.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -5,8 +5,6 @@
 OpenZeppelin's contracts are excluded. Slither compiles with Forge into a separate build directory.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

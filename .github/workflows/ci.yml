@@ -22,11 +22,14 @@ jobs:
     timeout-minutes: 60
     steps:
       - name: Install Python, git and make
-        run: apt-get update -qq && apt-get install -y -qq ca-certificates curl git make python3-venv
+        run: apt-get update -qq && apt-get install -y -qq ca-certificates curl git libatomic1 make python3-venv
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
           fetch-depth: 0 # tests run the code of earlier releases
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: package.json
       - name: Run the gate, the demo and the smoke tests
         run: .ci/run
       - uses: actions/upload-artifact@v4
@@ -41,7 +44,6 @@ jobs:
       fail-fast: false
       matrix:
         system: [windows-latest, macos-latest]
-        python: ["3.11", "3.14"]
     runs-on: ${{ matrix.system }}
     timeout-minutes: 60
     steps:
@@ -50,7 +52,6 @@ jobs:
           persist-credentials: false
       - uses: astral-sh/setup-uv@v6
         with:
-          python-version: ${{ matrix.python }}
           activate-environment: true
       - name: Install the base
         run: uv pip install --constraints requirements.lock --editable .

@@ -138,7 +138,6 @@ def _dataset(name: str) -> Path:
 def _unpacked(work: Workspace, name: str) -> Path:
     def unpack(folder: Path) -> None:
         with tarfile.open(_dataset(name)) as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)
             archive.extractall(folder)
 
     return work.input(Path(name).name.partition(".")[0], unpack)

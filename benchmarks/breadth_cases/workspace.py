@@ -4,14 +4,13 @@ import contextlib
 import itertools
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psutil
 
 from benchmarks.long_campaign import cpu_seconds
 from benchmarks.support import process_cost
 
-T = TypeVar("T")
 _ONE_THREAD = {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1", "TOKENIZERS_PARALLELISM": "false"}
 _SHOWN_CHARACTERS = 2000
 
@@ -38,7 +37,7 @@ class Workspace(contextlib.ExitStack):
         for each in (inputs, folder):
             each.mkdir(parents=True, exist_ok=True)
 
-    def once(self, make: Callable[..., T], *arguments: object) -> T:
+    def once[T](self, make: Callable[..., T], *arguments: object) -> T:
         """Return `make(self, *arguments)`, which is called only the first time."""
         if (make, arguments) not in self._made:
             self._made[make, arguments] = make(self, *arguments)

@@ -50,7 +50,7 @@ class Member:
     @classmethod
     def start(
         cls, timing: AuditTiming, head: CertifiedHead, tickets: int, secret: bytes, *, is_lazy: bool = False
-    ) -> "Member":
+    ) -> Member:
         backlog = Backlog(ReplaySampler(timing.spec, timing.terms, tickets / TICKETS, secret), timing)
         certifier = Certifier(timing, backlog, 0.0)
         certifier.on_head(head, 0.0)
@@ -90,7 +90,7 @@ class Simulation:
     _in_flight: tuple[float, CheckedPosition] | None = None
     _accused_at: float = math.inf
 
-    def run(self) -> "Simulation":
+    def run(self) -> Simulation:
         """Run until everything is certified and replayed, or until the committee has convicted the cheat."""
         self._seat_members()
         judging = self.timing.spec.global_batch / self.timing.samples_per_s

@@ -9,7 +9,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import typer
 
@@ -17,8 +17,6 @@ from hydra_node.chain.wallet import password
 from hydra_node.errors import HydraError
 from hydra_node.p2p import tasks
 from hydra_node.system import allocator, logs, processes
-
-T = TypeVar("T")
 
 ERROR = 2
 INTERRUPTED = 130
@@ -54,7 +52,7 @@ def print_event(kind: str, **fields: Any) -> None:
     print(json.dumps({"event": kind, **fields}, default=str), flush=True)
 
 
-def run(main: Coroutine[Any, Any, T]) -> T:
+def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine. Ctrl-C and SIGTERM cancel it, so that it stops its participants, and exit with status 130."""
 
     async def cancellable() -> T:

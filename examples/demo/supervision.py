@@ -13,7 +13,6 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 import joblib
 import psutil
@@ -22,7 +21,6 @@ from hydra_node.system import supervisor
 from hydra_node.system.processes import KILL
 from hydra_node.system.supervisor import Child, Event, ProcessFailedError
 
-T = TypeVar("T")
 Listener = Callable[[str, Event], None]
 
 _POLL_SECONDS = 0.1
@@ -133,7 +131,7 @@ class Supervisor:
         await self[name].stop()
         self._run(self[name])
 
-    async def until(self, condition: Callable[[], T | None], what: str) -> T:
+    async def until[T](self, condition: Callable[[], T | None], what: str) -> T:
         """Wait until `condition` returns a true value, and return it. `what` names it in errors."""
         self._progress_at = time.monotonic()
         while True:

@@ -95,6 +95,6 @@ class NewerFormatError(HydraError):
     """A later release of Hydra has written a stored file, which this release therefore neither reads nor changes."""
 
     @classmethod
-    def of(cls, path: object) -> "NewerFormatError":
+    def of(cls, path: object) -> NewerFormatError:
         """Return the error for the file or folder at `path`."""
         return cls(f"a later release of Hydra has written {path}", remedy="install that release, or a newer one")

@@ -17,13 +17,12 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from enum import StrEnum, auto
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from hydra_node.errors import printable
 
-T = TypeVar("T")
 COUNT_SECONDS = 3.0
 
 
@@ -198,7 +197,7 @@ def report_stage(message: str) -> None:
     current_listener.get()(Busy(message))
 
 
-def with_progress(items: Iterable[T], total: int, stage: str, unit: str = "rows") -> Iterator[T]:
+def with_progress[T](items: Iterable[T], total: int, stage: str, unit: str = "rows") -> Iterator[T]:
     """Yield the `items` of a long loop, and every few seconds report its progress as "STAGE: 120 of TOTAL UNIT"."""
     due_at = 0.0
     for done, item in enumerate(items):

@@ -5,7 +5,6 @@ import struct
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
 
 import psutil
 import pytest
@@ -33,7 +32,6 @@ MINUTES = 600
 """The seconds within which a removal frees everybody, with room for a busy machine. It is far less than a window."""
 UNFETCHABLE = replace(JOB, spec_cid="bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy", window=DAY)
 """Terms whose inputs the validator keeps looking for, so that the job stays as it is unless somebody cancels it."""
-T = TypeVar("T")
 
 
 @pytest.fixture(scope="module")
@@ -56,7 +54,7 @@ def ann(host: Hosted, tmp_path: Path) -> Iterator[Client]:
     client.volunteer.stop()
 
 
-def until(probe: Callable[[], T | None], seconds: float = MINUTES) -> T:
+def until[T](probe: Callable[[], T | None], seconds: float = MINUTES) -> T:
     found = supervisor.poll(probe, seconds)
     assert found
     return found

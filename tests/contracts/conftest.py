@@ -1,7 +1,5 @@
 """One deployment with the public profile, to which the chain reverts after every test."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import time

@@ -1,7 +1,5 @@
 """A Merkle tree of rewards, implemented independently of the client's."""
 
-from __future__ import annotations
-
 from eth_abi import encode
 from eth_utils import keccak
 

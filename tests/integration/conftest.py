@@ -1,7 +1,5 @@
 """Fixtures for a per-module devnet."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

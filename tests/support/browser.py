@@ -1,7 +1,5 @@
 """Browser test helpers: a dashboard with an open campaign, and Chromium."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -10,7 +8,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import AsyncIterator, Coroutine, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from playwright.sync_api import Page, expect
@@ -31,7 +29,6 @@ SCREENSHOTS = ROOT / "build" / "screenshots"
 AXE = ROOT / "node_modules" / "axe-core" / "axe.min.js"
 TITLE = "digits <img src=x onerror=alert(1)>"
 START_SECONDS = 60.0
-T = TypeVar("T")
 
 VIEW = array_view((8, 8), classes=10, scale=16.0)
 
@@ -47,11 +44,11 @@ class Background:
         self._thread = threading.Thread(target=self._loop.run_forever)
         self._thread.start()
 
-    def run(self, work: Coroutine[Any, Any, T], seconds: float = START_SECONDS) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T], seconds: float = START_SECONDS) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(seconds)
 
     @contextlib.contextmanager
-    def entered(self, context: contextlib.AbstractAsyncContextManager[T]) -> Iterator[T]:
+    def entered[T](self, context: contextlib.AbstractAsyncContextManager[T]) -> Iterator[T]:
         value = self.run(context.__aenter__())
         try:
             yield value

@@ -1,7 +1,5 @@
 """Helpers for running CLI commands."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

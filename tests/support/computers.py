@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import psutil
 
@@ -24,10 +24,8 @@ from tests.support.chain.keys import DEPLOYER_KEY
 PASSWORD = "correct horse"
 PATIENCE_SECONDS = 300.0
 
-T = TypeVar("T")
 
-
-def eventually(probe: Callable[[], T], what: str, seconds: float = PATIENCE_SECONDS) -> T:
+def eventually[T](probe: Callable[[], T], what: str, seconds: float = PATIENCE_SECONDS) -> T:
     """Return the first true result of `probe`."""
     deadline = time.monotonic() + seconds
     while not (found := probe()):

@@ -1,7 +1,5 @@
 """A `hydra-node gateway` subprocess, and emulated phones that open it on an origin that is not secure."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

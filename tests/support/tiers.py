@@ -4,14 +4,12 @@ import os
 import re
 from collections.abc import Generator
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
 from tests.support.parts import PARTS, suite_of
 
 FAST_DIRECTORIES = ("tests/unit/", "tests/integration/", "benchmarks/tests/")
-Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -59,7 +57,7 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
     return _fail_unexpected_skip((yield))
 
 
-def _fail_unexpected_skip(report: Report) -> Report:
+def _fail_unexpected_skip[Report: (pytest.TestReport, pytest.CollectReport)](report: Report) -> Report:
     expected = os.environ.get("HYDRA_EXPECTED_SKIPS")
     if expected is not None and report.skipped and isinstance(report.longrepr, tuple):
         reason = report.longrepr[2]

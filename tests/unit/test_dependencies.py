@@ -1,7 +1,5 @@
 """pyproject.toml has no missing or unused dependencies, and the lock file pins all that they pull in."""
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

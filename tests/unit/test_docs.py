@@ -1,7 +1,5 @@
 """Documented commands parse, and relative links resolve."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

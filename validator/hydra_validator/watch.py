@@ -9,7 +9,7 @@ import contextvars
 import time
 from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 from hydra_node.chain.bindings.base import ContractEvent, E
 from hydra_node.chain.bindings.events import Accepted, DrawRequested
@@ -26,7 +26,6 @@ TICK_SECONDS = 0.5  # between an agent's looks at its peers and its own work, wh
 SEED_RETRY_SECONDS = 1.0
 SEED_SECONDS = 20.0  # relays publish a round a little after its time, and a chain's clock may be ahead
 CHAIN_THREADS = 256  # a transaction occupies one until it is mined
-T = TypeVar("T")
 
 
 class ChainMonitor:
@@ -54,7 +53,7 @@ class ChainMonitor:
         self._updated = asyncio.Condition()
         self._threads = ShrinkingPool(CHAIN_THREADS, "chain")
 
-    async def call(self, function: Callable[..., T], /, *args: Any) -> T:
+    async def call[T](self, function: Callable[..., T], /, *args: Any) -> T:
         """Run a blocking call to the chain in a thread, and return its result.
 
         The threads are reserved for such calls, so a job whose downloads hang cannot delay a vote.
@@ -99,7 +98,7 @@ class ChainMonitor:
         draw = len(self.find(DrawRequested, job_id=job_id))
         return bool(self.find(Accepted, job_id=job_id, validator=self.client.address, draw=draw))
 
-    async def until(self, probe: Callable[[], T]) -> T:
+    async def until[T](self, probe: Callable[[], T]) -> T:
         """Wait until `probe` returns a truthy value, and return that value.
 
         `probe` is called now and after each poll.

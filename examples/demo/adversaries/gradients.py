@@ -109,7 +109,7 @@ class Adversary:
         self._stale_parameters: Vector | None = None
 
     @classmethod
-    def parse(cls, text: str) -> "Adversary":
+    def parse(cls, text: str) -> Adversary:
         """Parse `KIND@STEP`."""
         kind, _, first = text.partition("@")
         if kind not in ATTACKS or not first.isdecimal():

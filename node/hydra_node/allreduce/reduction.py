@@ -48,7 +48,7 @@ class ReduceSpec(NamedTuple):
     size: int
 
     @classmethod
-    def of(cls, record: StepRecord) -> "ReduceSpec":
+    def of(cls, record: StepRecord) -> ReduceSpec:
         """Return the sum that a step's record asks for."""
         return cls(record.contributors, record.contribution_digests, record.weights, record.size)
 

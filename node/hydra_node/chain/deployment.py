@@ -70,7 +70,7 @@ class _Stamp(msgspec.Struct):
 def _release_in(text: bytes) -> str:
     try:
         return msgspec.json.decode(text, type=_Stamp).release
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
 
 

@@ -3,18 +3,15 @@
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from hydra_node.events import Event, Listener
 from hydra_node.roles.participant.escrow import appeal_round
 from hydra_node.roles.sponsor import escrow
 from hydra_node.session.session import Session
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True)
-class Handle(ABC, Generic[T]):
+class Handle[T](ABC):
     """A reference to a job, a campaign or a submission on chain, with which to wait for its result.
 
     A handle holds no state, so any process can look the same thing up again by its number.
@@ -49,7 +46,7 @@ class Handle(ABC, Generic[T]):
     async def _follow(self, report: Listener) -> T: ...
 
 
-class EscrowHandle(Handle[T]):
+class EscrowHandle[T](Handle[T]):
     """A reference to a job or a campaign, whose reward is in escrow. It adds canceling and appealing to a `Handle`."""
 
     @property

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import joblib
 
@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from hydra_node.events import Listener
     from hydra_node.session.session import Session
     from hydra_node.transcription.archive import TranscriptionRequest
-
-T = TypeVar("T")
 
 
 def parse_format(form: str) -> TranscriptFormat:
@@ -86,7 +84,7 @@ def model_folder(model: Job | str | Path, stack: ExitStack) -> Callable[[], Path
     return folder
 
 
-def run_resumable(session: Session, work: Callable[[Listener], T]) -> T:
+def run_resumable[T](session: Session, work: Callable[[Listener], T]) -> T:
     """Return the result of some long `work` that Ctrl+C stops, and that goes on where it was if it is repeated."""
 
     async def run(report: Listener) -> T:

@@ -104,7 +104,7 @@ class RecordFiles:
         for line in text.split(b"\n"):
             try:
                 parsed = _LINES.decode(line)
-            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
                 continue  # `read` notices that the file differs from its valid lines
             if parsed.crc32 == _checksum(parsed.number, parsed.format, bytes(parsed.data)):
                 if parsed.format > FORMAT:

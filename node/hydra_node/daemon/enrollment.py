@@ -65,7 +65,7 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
             return msgspec.json.decode(read_shared(path), type=cls)
         except FileNotFoundError:
             return None
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise HydraError(f"cannot read {path}", remedy="delete it, and run: hydra-node volunteer start") from None
 
     def save(self, home: Path) -> None:

@@ -49,7 +49,7 @@ def current(home: Path) -> Pause | None:
         pause = msgspec.json.decode(filesystem.read_shared(_file(home)), type=Pause)
     except FileNotFoundError:
         return None
-    except (ValueError, RecursionError):  # a damaged file still shows that a pause was wanted
+    except ValueError, RecursionError:  # a damaged file still shows that a pause was wanted
         return Pause()
     is_over = pause.until is not None and pause.until <= time.time()
     return None if is_over else pause

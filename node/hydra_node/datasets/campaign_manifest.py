@@ -205,7 +205,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         return node
 
     @classmethod
-    def from_node(cls, node: dag.Node) -> "Manifest":
+    def from_node(cls, node: dag.Node) -> Manifest:
         """Parse and validate a dag-cbor node. Raises MalformedManifestError."""
         if not isinstance(node, dict) or node.get("format") != _FORMAT:
             raise MalformedManifestError("not a dataset manifest from a campaign", expected=f'format "{_FORMAT}"')

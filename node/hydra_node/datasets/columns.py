@@ -43,10 +43,10 @@ class ColumnValues(NamedTuple):
     Numbers are an array of float64, in which NaN is a missing value. Other values are an array of objects.
     """
 
-    distinct: "NDArray[Any]"
-    codes: "NDArray[Any]"
+    distinct: NDArray[Any]
+    codes: NDArray[Any]
 
-    def take(self, rows: "NDArray[Any]") -> "ColumnValues":
+    def take(self, rows: NDArray[Any]) -> ColumnValues:
         """Return the values of some of the rows."""
         return ColumnValues(self.distinct, self.codes[rows])
 

@@ -207,7 +207,7 @@ def _renumbered(column: Column, numbers: Mapping[int, int], value: Any) -> Any:
 def _select_new_rows(parts: Sequence[_Part], columns: Sequence[Column]) -> Iterator[list[bool]]:
     """Yield, for each part, which of its rows the earlier parts do not account for."""
     # A photo equals a campaign's copy of it only at that campaign's size, so each source's size is tried.
-    views = list({tuple(map(_at_own_size, columns, part.columns)) for part in parts})
+    views = list({tuple(map(_at_own_size, columns, part.columns, strict=False)) for part in parts})
     earlier = Counter[tuple[int, bytes]]()
     for part in parts:
         own = Counter[tuple[int, bytes]]()

@@ -114,7 +114,7 @@ class Lineage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """
         return (origin not in origins for origin in self.row_origins())
 
-    def for_samples(self) -> "Lineage | None":
+    def for_samples(self) -> Lineage | None:
         """Return the lineage of a job's samples, or None if no contributor gave any of them.
 
         It names each submission with a span of no rows, because samples are shuffled, and a row may give several.
@@ -122,6 +122,6 @@ class Lineage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         origins = dict.fromkeys(span.origin for span in self.spans if span.origin and span.rows)
         return Lineage(self.terms, tuple(RowSpan(0, origin) for origin in origins)) if origins else None
 
-    def without(self, origins: Container[RowOrigin]) -> "Lineage":
+    def without(self, origins: Container[RowOrigin]) -> Lineage:
         """Return the lineage that the dataset has once the rows from these submissions are removed."""
         return Lineage(self.terms, tuple(span for span in self.spans if span.origin not in origins))

@@ -375,7 +375,7 @@ class _ParquetDataset(DatasetReader):
             raise MalformedManifestError(f"the shards in {folder} do not match the manifest {self.cid}")
         return starts, [link.cid for link in links]
 
-    def _fetch_shard(self, partition: int, number: int) -> "ParquetShard":
+    def _fetch_shard(self, partition: int, number: int) -> ParquetShard:
         from hydra_node.datasets import parquet  # imports pyarrow
 
         starts, cids = self._listing(partition)

@@ -10,12 +10,10 @@ as well; see `ganache.cjs`.
 """
 
 import contextlib
-import importlib.util
 import json
 import os
 import shutil
 import socket
-import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -129,4 +129,4 @@ def _cells(outcome: Outcome, section: Section) -> list[list[str]]:
 
 def _align(row: Sequence[str], widths: Sequence[int]) -> str:
     name, *figures = row
-    return "  ".join([name.ljust(widths[0]), *map(str.rjust, figures, widths[1:])]).rstrip()
+    return "  ".join([name.ljust(widths[0]), *map(str.rjust, figures, widths[1:], strict=False)]).rstrip()

@@ -189,7 +189,7 @@ def _load_transformers(folder: Path, recipe: TransformersRecipe) -> Any:
 
 
 @contextmanager
-def _open_runner(folder: Path, recipe: TransformersRecipe) -> Iterator["_Runner"]:
+def _open_runner(folder: Path, recipe: TransformersRecipe) -> Iterator[_Runner]:
     from hydra_node.compute.pretrained import translate_library_errors
     from hydra_node.models.huggingface import finetuning
 

@@ -53,7 +53,7 @@ def cancel_jobs(client: ChainClient, operator: Sender, numbers: Collection[int])
 
 
 async def enforce_removals(
-    chain: "EvmChain", book: Callable[[], MemberBook], client: ChainClient, operator: Sender
+    chain: EvmChain, book: Callable[[], MemberBook], client: ChainClient, operator: Sender
 ) -> None:
     """Keep canceling the jobs and campaigns of members that the host has removed, until this task is canceled.
 

@@ -47,5 +47,5 @@ def ensure_certificate(file: Path, name: str) -> Path:
 def _is_valid_at(file: Path, moment: datetime) -> bool:
     try:
         return moment < x509.load_pem_x509_certificate(file.read_bytes()).not_valid_after_utc
-    except (FileNotFoundError, ValueError):  # a damaged file is replaced
+    except FileNotFoundError, ValueError:  # a damaged file is replaced
         return False

@@ -527,7 +527,7 @@ class HostedNetwork:
         was_running = supervisor.stop(self._folder.record_file)
         try:
             is_merged = restore_backup(file, self._folder, self._session.report)
-        except (HydraError, OSError):
+        except HydraError, OSError:
             if was_running:
                 self._start_process()
             raise

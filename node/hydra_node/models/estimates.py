@@ -34,7 +34,7 @@ class RowSample(NamedTuple):
     job: SampleCounts
 
     @classmethod
-    def draw(cls, training: Indices, held_out: Indices, limit: int | None) -> "RowSample":
+    def draw(cls, training: Indices, held_out: Indices, limit: int | None) -> RowSample:
         """Choose at most `limit` of a job's rows, or all. Held-out rows must be in a random order, as in a `Split`."""
         job = SampleCounts(len(training), len(held_out))
         if limit is None or sum(job) <= limit:

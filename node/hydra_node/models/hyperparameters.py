@@ -6,7 +6,7 @@ The functions `*_defaults` return a `Defaults`, and `schedule` combines it with 
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from hydra_node.compute.optim import muon
 from hydra_node.compute.spec import EngineSpec
@@ -27,8 +27,6 @@ ADAMW = {"name": "adamw"}
 # A job has few steps, of which the usual momentum would span too many. Muon's updates have a fixed size from the first
 # step on, so it needs no warmup.
 MUON = {"name": "muon", "beta1": 0.75, "schedule": "trapezoid", "warmup": 0}
-
-Spec = TypeVar("Spec", bound=EngineSpec)
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,7 +211,7 @@ def optimizer_fields(options: TrainingOptions, defaults: Defaults, batch: int, s
     }
 
 
-def apply_overrides(spec: Spec, overrides: Mapping[str, Any]) -> Spec:
+def apply_overrides[Spec: EngineSpec](spec: Spec, overrides: Mapping[str, Any]) -> Spec:
     """Return a copy of a job's spec with the fields that the sponsor sets directly, such as `codec`.
 
     The settings within `optimizer` are replaced one by one, so the sponsor can change one and keep the others.

@@ -76,7 +76,7 @@ def verify(peer_id: str, message: bytes, signature: bytes, *, domain: str = "mes
     try:
         # libsodium is twice as fast as OpenSSL here, and rejects weak keys whose signatures match many messages.
         VerifyKey(public_key_of(peer_id)).verify(_with_domain(domain, message), signature)
-    except (InvalidPeerIdError, CryptoError):
+    except InvalidPeerIdError, CryptoError:
         return False
     return True
 

@@ -10,14 +10,11 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Coroutine, Iterable
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from hydra_node.system.threads import ShrinkingPool
 
 log = logging.getLogger(__name__)
-
-
-_T = TypeVar("_T")
 
 
 class TaskOwner:
@@ -68,7 +65,7 @@ def first_error(error: Exception) -> Exception:
     return error
 
 
-async def race(*work: Coroutine[Any, Any, _T]) -> _T:
+async def race[T](*work: Coroutine[Any, Any, T]) -> T:
     """Run coroutines concurrently, and return the result or raise the error of the first one that ends.
 
     The others are canceled and awaited one by one, in the order of the arguments. A coroutine can therefore rely on
@@ -107,7 +104,7 @@ Python's default is the number of cores plus 4. A few long transfers would occup
 """
 
 
-def run(main: Coroutine[Any, Any, _T]) -> _T:
+def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine like `asyncio.run`, on uvloop if available."""
     loop_factory = None
     with contextlib.suppress(ImportError):  # uvloop does not support Windows

@@ -133,7 +133,7 @@ async def _fetch_trees(
     async def read(job: int) -> None:
         try:
             tree = await reward_tree(client, ipfs, job)
-        except (StorageError, InvalidRewardsError):
+        except StorageError, InvalidRewardsError:
             unreadable.append(job)
         else:
             if tree is not None:

@@ -184,7 +184,7 @@ def judge(ipfs: IpfsClient, job: TrainingJob, model: FlatModel, case: Accusation
         sampler_after(job.spec, state, step.record)  # bounds the work
         slashed = {peer for peer, wallet in case.wallets.items() if wallet in case.slashed}
         found = _find_culprits(job, model, accused_part, state, slashed)
-    except (InvalidEvidenceError, InvalidStepError):
+    except InvalidEvidenceError, InvalidStepError:
         return Judgment()
     offenses = {case.wallets[peer]: offense for peer, offense in found.items()}
     # Otherwise an account without stake could be accused for ever, at no cost.

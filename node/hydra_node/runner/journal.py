@@ -28,7 +28,7 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from enum import Enum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, NoReturn
 
 import msgspec
 import numpy as np
@@ -232,7 +232,7 @@ class Journal:
             if head.step == head.first_step:
                 return [self.entry(view_file(head.launch, 1))]
             views, last = self.read_step(head.launch, head.step - 1, 0)
-        except (FileNotFoundError, InvalidStepError):
+        except FileNotFoundError, InvalidStepError:
             return []
         return [*views, Entry(last.record, last.commit_proof)]
 
@@ -251,7 +251,7 @@ class Journal:
             state = self._load(program, base)
             while state.step < step:
                 self._apply_next(state, program)
-        except (FileNotFoundError, InvalidStateError, InvalidStepError, InvalidPlanError):
+        except FileNotFoundError, InvalidStateError, InvalidStepError, InvalidPlanError:
             return None
         return state if state.digest() == digest else None
 
@@ -295,7 +295,6 @@ MAX_VIEW_BYTES = 80 << 10
 CHECKPOINT_STEPS = 16  # at least, between a validator's checkpoints, so that one outlives its download
 MAX_CHECKPOINT_LAG = 8  # in such intervals
 
-T = TypeVar("T")
 _log = logging.getLogger(__name__)
 _Count = Annotated[int, msgspec.Meta(ge=0, lt=2**48)]
 
@@ -362,7 +361,7 @@ def checkpoint_interval(spec: TrainingSpec) -> int:
 
 @contextlib.contextmanager
 def serve_journal(
-    host: "Host", protocol: str, journal: Journal, status: Callable[[], JournalStatus], admits: Callable[[PeerId], bool]
+    host: Host, protocol: str, journal: Journal, status: Callable[[], JournalStatus], admits: Callable[[PeerId], bool]
 ) -> Iterator[None]:
     """Serve a journal's checkpoints and training steps to other peers while the context is active.
 
@@ -423,7 +422,7 @@ class PeerJournals:
         statuses: The latest status of each peer that is online.
     """
 
-    def __init__(self, host: "Host", protocol: str, spec: TrainingSpec) -> None:
+    def __init__(self, host: Host, protocol: str, spec: TrainingSpec) -> None:
         self.statuses: dict[str, JournalStatus] = {}
         self._node = host.node
         self._protocol = protocol
@@ -461,18 +460,18 @@ class PeerJournals:
         try:
             response = await self._ask(peer, _Request(), TIMEOUT_SECONDS)
             self.statuses[peer] = msgspec.msgpack.decode(response.body, type=JournalStatus)
-        except (UnavailableError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except UnavailableError, msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             self.statuses.pop(peer, None)
             await asyncio.sleep(OFFLINE_POLL_SECONDS)
 
-    async def offers(
+    async def offers[T](
         self,
         has_it: Callable[[JournalStatus], bool],
         fetch: Callable[[str], Coroutine[Any, Any, T]],
         patience: float,
         is_wanted: Callable[[], bool] = lambda: True,
         parallel: int = MAX_PARALLEL,
-    ) -> AsyncGenerator[T, None]:
+    ) -> AsyncGenerator[T]:
         """Fetch the same data from one peer after another, and yield each result for the caller to check.
 
         The caller accepts a result by closing this generator. Otherwise it ends when all peers have been asked.
@@ -516,12 +515,12 @@ class PeerJournals:
             for task in list(running):
                 await self._drop(running, task)
 
-    def step_offers(
+    def step_offers[T](
         self,
         has_it: Callable[[JournalStatus], bool],
         fetch: Callable[[str], Coroutine[Any, Any, T]],
         is_wanted: Callable[[], bool] = lambda: True,
-    ) -> AsyncGenerator[T, None]:
+    ) -> AsyncGenerator[T]:
         """Fetch one training step from one peer after another, and yield each result for the caller to check.
 
         This is `offers` with a `patience` of twice the time that a step's download takes on a home connection. A peer
@@ -538,7 +537,7 @@ class PeerJournals:
         random.shuffle(candidates)
         return sorted(candidates, key=self._spent.__getitem__)
 
-    async def _drop(self, running: dict[asyncio.Task[T], tuple[str, float]], task: asyncio.Task[T]) -> None:
+    async def _drop[T](self, running: dict[asyncio.Task[T], tuple[str, float]], task: asyncio.Task[T]) -> None:
         self._blame(*running.pop(task))
         await cancel_all([task])
 
@@ -610,7 +609,7 @@ class PeerJournals:
             await asyncio.to_thread(journal.add_state, state)
         return state
 
-    async def download_journal(
+    async def download_journal[T](
         self,
         step: int,
         journal: Journal,

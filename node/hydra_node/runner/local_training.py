@@ -9,7 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import CancelledError
 from datetime import timedelta
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.compute.data.sampler import Sampler
@@ -36,10 +36,7 @@ _TRAINER = "local"
 Observer = Callable[[FlatModel, TrainState], bool]
 
 
-T = TypeVar("T")
-
-
-async def run_stoppable(work: Callable[[], T]) -> T:
+async def run_stoppable[T](work: Callable[[], T]) -> T:
     """Run the blocking computation `work` in a thread that stops soon after the calling task is canceled, as by Ctrl+C.
 
     On cancellation, the model graphs that `work` runs raise `concurrent.futures.CancelledError`.

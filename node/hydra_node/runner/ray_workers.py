@@ -115,7 +115,7 @@ async def ray_worker(certified: CertifiedJob, inputs: SharedInputs, worker_bytes
     finally:
         try:
             await asyncio.wait_for(actor.close.remote(), CLOSE_SECONDS)
-        except (RayError, TimeoutError):
+        except RayError, TimeoutError:
             _log.debug("a Ray worker did not close its sandbox; the node's next sandbox deletes its files")
         finally:
             ray.kill(actor)

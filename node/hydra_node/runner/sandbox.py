@@ -20,7 +20,7 @@ from concurrent.futures import CancelledError
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self
 
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
@@ -52,7 +52,6 @@ from hydra_node.system.sandbox.process import (
 
 MAX_CRASHES = 3  # in one call
 
-T = TypeVar("T")
 _log = logging.getLogger(__name__)
 
 
@@ -248,11 +247,11 @@ class JobSandbox:
 
         return self._retry(count)
 
-    def read(self, call: partial[T], samples: int = 0) -> T:
+    def read[T](self, call: partial[T], samples: int = 0) -> T:
         """Run `call` in the sandbox with limits for reading the job's files and `samples` rows; return its result."""
         return self._retry(lambda job, budget: self._ask(call, _limits(job, budget, samples)))
 
-    def convert(self, call: partial[T], memory: int) -> T:
+    def convert[T](self, call: partial[T], memory: int) -> T:
         """Run `call` in the sandbox with the open job's memory limit raised by `memory` bytes, and return its result.
 
         Use it for a call that needs much temporary memory, such as one that converts the job's model to another format.
@@ -268,7 +267,7 @@ class JobSandbox:
 
         return self._retry(attempt)
 
-    def compute(self, call: partial[T], buckets: Sequence[int], *, is_whole: bool = True) -> T:
+    def compute[T](self, call: partial[T], buckets: Sequence[int], *, is_whole: bool = True) -> T:
         """Run the gradient computation `call` in the sandbox within the job's CPU time budget, and return its result.
 
         `buckets` has the padded sample length of each micro-batch, from which the allowed time follows. Unless
@@ -306,7 +305,7 @@ class JobSandbox:
     def _read_samples(self, indices: Indices) -> Samples:
         return self.read(partial(sandboxed.read_samples, indices), len(indices))
 
-    def _retry(self, attempt: Callable[[_Job, ResourceBudget], T]) -> T:
+    def _retry[T](self, attempt: Callable[[_Job, ResourceBudget], T]) -> T:
         """Repeat an attempt in new children, until it succeeds or the job is to blame."""
         crashes = 0
         with self._turn:
@@ -377,7 +376,7 @@ class JobSandbox:
     def _check_machine(self) -> float:
         return self._ask(partial(sandboxed.check_machine), CallLimits(COMPILE_SECONDS, 2 * BASE_BYTES, TimeBasis.CPU))
 
-    def _ask(self, call: partial[T], limits: CallLimits) -> T:
+    def _ask[T](self, call: partial[T], limits: CallLimits) -> T:
         child = self._running_child()
         started = child.cpu_time.total
         try:

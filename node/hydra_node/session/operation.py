@@ -8,22 +8,21 @@ import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from hydra_node.chain.tx.transactions import is_abandoned
 from hydra_node.events import Event, Listener, current_listener
 from hydra_node.p2p import tasks
 from hydra_node.system.processes import WAKE_SECONDS, allow_many_open_files
 
-T = TypeVar("T")
-Work = Callable[[Listener], Coroutine[Any, Any, T]]
+type Work[T] = Callable[[Listener], Coroutine[Any, Any, T]]
 """The type of the work that an `Operation` runs: an async function whose argument is a callback for its events."""
 
 KEPT_EVENTS = 10_000  # a trainer may run for months, whether or not anybody watches
 _THREAD_GRACE_SECONDS = 1.0
 
 
-class Operation(Generic[T]):
+class Operation[T]:
     """A handle on work that runs in a thread of its own, such as a trainer. Use it to wait, watch events, or cancel.
 
     The thread ends with the process, so wait for the work or cancel it. As a context manager, it is canceled on exit.

@@ -15,7 +15,6 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from enum import Enum, auto
 from pathlib import Path
-from typing import TypeVar
 
 from hydra_node.chain.events.rollbacks import ChainReplacedError, HostRestoredError
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
@@ -42,7 +41,6 @@ _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 _CHAIN_OUTAGES = (RpcUnavailableError, RpcError)
 _MISSING_CONTENT = (ContentNotFoundError, BlockNotFoundError, CorruptBlockError, StorageUnavailableError)
 
-T = TypeVar("T")
 _log = logging.getLogger(__name__)
 
 
@@ -102,7 +100,7 @@ def is_disk_full(folder: Path) -> bool:
         return False
 
 
-async def retry_after_restore(work: Callable[[], Awaitable[T]]) -> T:
+async def retry_after_restore[T](work: Callable[[], Awaitable[T]]) -> T:
     """Run `work` and return its result. Start it over whenever a hosted network's chain is restored from a backup.
 
     Such a restore undoes transactions, so whatever `work` has read from the chain may be false. If the host
@@ -144,7 +142,7 @@ class Recovery:
         self._waits_for_peers = waits_for_peers
         self._failed_at: dict[Cause, float] = {}
 
-    async def run(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def run[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Call `work` until it succeeds, with a growing pause after each temporary failure, and return its result.
 
         `work` must be safe to repeat. Any other error is raised.

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.amounts import parse_max_fee
@@ -41,7 +41,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 DEFAULT_WALLET = "me"
 STOPPING_PATIENCE_SECONDS = 3.0
 LEDGERS_FOLDER = "ledgers"
@@ -392,7 +391,7 @@ class Session:
         )
         try:
             chain = open_chain(self.deployment_file)
-        except (InvalidDeploymentError, OtherReleaseError):
+        except InvalidDeploymentError, OtherReleaseError:
             if not self._follow_new_chain():
                 raise
             chain = open_chain(self.deployment_file)
@@ -435,7 +434,7 @@ class Session:
 
     # Asynchronous work
 
-    def start(self, work: Work[T], daemon: ChainClient | None = None) -> Operation[T]:
+    def start[T](self, work: Work[T], daemon: ChainClient | None = None) -> Operation[T]:
         """Start asynchronous work in a thread of its own, and return a handle on it.
 
         Args:
@@ -451,7 +450,7 @@ class Session:
 
         return Operation.start(work, self.report, shorten_retry_timeout)
 
-    def run(self, work: Work[T]) -> T:
+    def run[T](self, work: Work[T]) -> T:
         """Run asynchronous work in a thread of its own, wait for it, and return its result. Ctrl-C cancels it."""
         return self.start(work).wait()
 

@@ -9,7 +9,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Self, SupportsFloat, TypeVar
+from typing import Any, Self, SupportsFloat
 
 import msgspec
 import torch
@@ -76,9 +76,6 @@ class Accumulator:
         self.micro_batches.popleft()
         if self.is_done:
             model.add_status(parts, self._share)
-
-
-_T = TypeVar("_T")
 
 
 class Swarm:
@@ -410,7 +407,7 @@ class Swarm:
             network.raise_if_failed()
 
 
-def _as_tuple(value: _T | Sequence[_T] | None) -> tuple[_T, ...]:
+def _as_tuple[T](value: T | Sequence[T] | None) -> tuple[T, ...]:
     if value is None:
         return ()
     return tuple(value) if isinstance(value, Sequence) else (value,)

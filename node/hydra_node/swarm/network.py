@@ -64,7 +64,7 @@ class MemberSetup(msgspec.Struct, frozen=True):
         """Return the swarm's ID: a hash of the run's `secret` and this setup, so that differing members never mix."""
         return hashlib.sha256(secret + msgspec.json.encode(self.shared, order="sorted")).digest()
 
-    def check(self, theirs: "MemberSetup", owner: str) -> None:
+    def check(self, theirs: MemberSetup, owner: str) -> None:
         """Raise SetupMismatchError, naming each difference, unless the setup of the peer `owner` matches this one."""
         here, there = (each.shared if theirs.in_swarm else each.shared | each.initial for each in (self, theirs))
         names = [name for name in here | there if here.get(name) != there.get(name)]
@@ -128,7 +128,7 @@ class SetupCheck:
         try:
             response = await self._node.request(peer, self._rendezvous.protocol, timeout=REQUEST_SECONDS)
             return msgspec.json.decode(response.body, type=MemberSetup)
-        except (PeerError, msgspec.DecodeError, RecursionError):
+        except PeerError, msgspec.DecodeError, RecursionError:
             return None  # announcements outlive their peers
 
 

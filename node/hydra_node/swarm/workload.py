@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from queue import Empty, SimpleQueue
-from typing import TypeVar
 
 import msgspec
 import numpy as np
@@ -33,7 +32,6 @@ from hydra_node.system.processes import WAKE_SECONDS
 
 log = logging.getLogger(__name__)
 
-_T = TypeVar("_T")
 
 BROADCAST_RANGES: Ranges = ((0, 1),)  # assigned in step 0 to the member that broadcasts its initial parameters
 
@@ -281,9 +279,9 @@ class LoopWorkload:
         self._consistent = True
         return digest
 
-    async def _defer(self, function: Callable[[], _T]) -> _T:
+    async def _defer[T](self, function: Callable[[], T]) -> T:
         """Have the training thread call `function` between two batches, and return or raise its outcome."""
-        future = Future[_T]()
+        future = Future[T]()
 
         def run() -> None:
             if not future.set_running_or_notify_cancel():

@@ -52,7 +52,7 @@ def open_database(
                     db.execute(statement)
                 db.execute(f"PRAGMA user_version = {len(migrations)}")
         db.execute("PRAGMA foreign_keys = ON")
-    except (sqlite3.Error, NewerFormatError):
+    except sqlite3.Error, NewerFormatError:
         db.close()  # or Windows would let nobody delete or move a corrupt file
         raise
     return db

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from hydra_node.errors import HydraError
 
@@ -23,7 +23,6 @@ BUSY_SECONDS = 5.0
 """How long a file operation on Windows is retried while another process has the file open."""
 _RETRY_SECONDS = 0.01
 
-T = TypeVar("T")
 _log = logging.getLogger(__name__)
 
 
@@ -79,7 +78,7 @@ def scratch_folder(prefix: str, parent: Path | str | None = None) -> Iterator[Pa
         discard(folder)
 
 
-def _when_free(operation: Callable[[], T]) -> T:
+def _when_free[T](operation: Callable[[], T]) -> T:
     """Run a file operation. Windows reports a file in use as a lack of permission, and offers no way to wait for it."""
     deadline = time.monotonic() + BUSY_SECONDS
     while True:

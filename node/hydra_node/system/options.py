@@ -192,7 +192,7 @@ class Option:
                 value = _ANSWERS[text.lower()]
             elif self.kind in (int, float):
                 value = self.kind(text)
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             raise self._invalid(text, {bool: "yes or no", int: "an integer", float: "a number"}[self.kind]) from None
         return self._check_one(value)
 

@@ -11,12 +11,10 @@ import numbers
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Annotated, Any, Self, TypeVar
+from typing import Annotated, Any, Self
 
 import msgspec
 from msgspec import Meta, ValidationError, structs
-
-T = TypeVar("T")
 
 # Unicode's control, format, surrogate and private characters. They are listed, because `unicodedata` differs between
 # Python releases, and all validators must accept the same documents.
@@ -105,7 +103,7 @@ def _fields_only(kind: type[Document]) -> type[msgspec.Struct]:
     return msgspec.defstruct(kind.__name__, [(field.name, field.type) for field in structs.fields(kind)])
 
 
-def _convert_leniently(fields: Mapping[str, object], kind: type[T]) -> T:
+def _convert_leniently[T](fields: Mapping[str, object], kind: type[T]) -> T:
     try:
         return msgspec.convert(fields, kind, strict=False, builtin_types=(bytes,))
     except ValidationError:  # only now, because looking for NumPy's scalars takes longer than converting

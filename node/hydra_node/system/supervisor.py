@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, BinaryIO, Generic, TypeVar
+from typing import Any, BinaryIO
 
 import msgspec
 import psutil
@@ -33,7 +33,6 @@ from hydra_node.system.processes import spawn, tied_to_parent
 if sys.platform == "win32":
     from hydra_node.system import windows
 
-T = TypeVar("T")
 Event = Mapping[str, Any]
 """A JSON object that a process has printed on a line of its own. The field "event" holds its kind."""
 
@@ -104,7 +103,7 @@ class ProcessIdentity(msgspec.Struct, frozen=True):
         return not members
 
 
-class PidFile(msgspec.Struct, Generic[T], frozen=True):
+class PidFile[T](msgspec.Struct, frozen=True):
     """The content of the file by which later commands find a background process.
 
     Attributes:
@@ -125,7 +124,7 @@ def own_identity() -> ProcessIdentity:
     return ProcessIdentity(os.getpid(), _started_at(os.getpid()) or "")
 
 
-def find(path: Path, details: type[T]) -> PidFile[T] | None:
+def find[T](path: Path, details: type[T]) -> PidFile[T] | None:
     """Read the PID file at `path`, and return its content if the process is still running, or else None.
 
     `details` is the type of the file's details. Raises HydraError if the file exists but cannot be read.
@@ -206,7 +205,7 @@ class Child:
 
         return self.wait_until_ready(reported, seconds)
 
-    def wait_until_ready(self, ready: Callable[[], T | None], seconds: float) -> T:
+    def wait_until_ready[T](self, ready: Callable[[], T | None], seconds: float) -> T:
         """Call `ready` until it returns a true value, and return that. If the wait fails, the process is stopped.
 
         Raises:
@@ -291,7 +290,7 @@ def start(
     return Child(name, process, identity, new_errors, new_events)
 
 
-def poll(condition: Callable[[], T | None], seconds: float) -> T | None:
+def poll[T](condition: Callable[[], T | None], seconds: float) -> T | None:
     """Call `condition` until it returns a true value, and return that. Return None once `seconds` have passed."""
     deadline = time.monotonic() + seconds
     while not (result := condition()):

@@ -1,8 +1,7 @@
 """A thread pool whose idle threads end, for a process that runs for months.
 
-The standard pool never ends a thread, so it keeps the size of the largest burst that it has ever seen. In Python 3.12
-it also loses count of its idle threads, and three calls at a time suffice to grow it to its limit. An idle node would
-thus gain ten threads with each job, and their stacks.
+The standard pool never ends a thread, so it keeps the size of the largest burst that it has ever seen, with all their
+stacks.
 """
 
 import atexit
@@ -12,12 +11,9 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from typing import Any, NamedTuple, ParamSpec, TypeVar
+from typing import Any, NamedTuple
 
 IDLE_SECONDS = 10.0
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class _Call(NamedTuple):
@@ -53,7 +49,7 @@ class ShrinkingPool(ThreadPoolExecutor):
         self._is_closed = False
         _pools.add(self)
 
-    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Schedule a call. Raises RuntimeError after `shutdown`, or if the system starts no more threads."""
         future = Future[T]()
         with self._lock:

@@ -20,7 +20,7 @@ class DraftJournal:
         for line in file.read_bytes().splitlines() if file.exists() else ():
             try:
                 written_for, key, utterance = _DECODER.decode(line)
-            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
                 continue  # a crash has cut the line off, and its piece is transcribed again
             if written_for == identity:
                 self._known[key] = utterance

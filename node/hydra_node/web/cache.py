@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Hashable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from cachetools import LRUCache
 
@@ -24,12 +24,11 @@ ENTRY_BYTES = 2 * 2**20
 A value with an `nbytes` attribute counts as `1 + nbytes // ENTRY_BYTES` entries, and any other value as one.
 """
 WORKERS = 4
-T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class CachedDocument(Generic[T]):
+class CachedDocument[T]:
     """What a `DocumentCache` has for one document so far. Both fields are empty while the first fetch is in progress.
 
     Attributes:
@@ -61,7 +60,7 @@ class DocumentCache:
         """Cancel the fetches that have not started yet, without waiting for those that have."""
         self._workers.shutdown(wait=False, cancel_futures=True)
 
-    def load(self, read: Callable[..., T], *args: Hashable) -> CachedDocument[T]:
+    def load[T](self, read: Callable[..., T], *args: Hashable) -> CachedDocument[T]:
         """Return the cached result of `read(ipfs, *args)` at once. If there is none, start that call in the background.
 
         Args:
@@ -79,7 +78,7 @@ class DocumentCache:
                 self._workers.submit(self._fetch, read, args)
         return known
 
-    def _fetch(self, read: Callable[..., T], args: tuple[Hashable, ...]) -> None:
+    def _fetch[T](self, read: Callable[..., T], args: tuple[Hashable, ...]) -> None:
         retry_delay = math.inf
         try:
             loaded = CachedDocument(read(self._ipfs, *args))

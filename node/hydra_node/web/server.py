@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
 from functools import cached_property
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlsplit
 
 import msgspec
@@ -30,7 +30,6 @@ from hydra_node.p2p.transport.rate_limit import RateLimit, subnet_of
 from hydra_node.system.logs import log_refusal
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 MAX_CONNECTIONS = 2048
 BACKLOG = 2048
@@ -132,7 +131,7 @@ def client_key(request: web.Request) -> str:
     return request[_CLIENT]
 
 
-def parse_query(request: web.Request, kind: type[T]) -> T:
+def parse_query[T](request: web.Request, kind: type[T]) -> T:
     """Return the parameters in a request's URL as the struct `kind`. Raises HTTPBadRequest if they do not fit it."""
     try:
         return msgspec.convert(dict(request.query), kind, strict=False)
@@ -140,7 +139,7 @@ def parse_query(request: web.Request, kind: type[T]) -> T:
         raise web.HTTPBadRequest(text=f"Invalid request: {error}") from None
 
 
-def parse_json(body: bytes | bytearray, kind: type[T], *, strict: bool = True) -> T:
+def parse_json[T](body: bytes | bytearray, kind: type[T], *, strict: bool = True) -> T:
     """Decode an untrusted JSON body as the type `kind`. Raises HTTPBadRequest if it does not fit that type.
 
     Unless `strict`, a string such as "5" is accepted for a number, since that is how HTML forms send numbers.
@@ -151,11 +150,11 @@ def parse_json(body: bytes | bytearray, kind: type[T], *, strict: bool = True) -
         raise web.HTTPBadRequest(text=f"Invalid request: {error}") from None
 
 
-async def read_json(request: web.Request, kind: type[T]) -> T:
+async def read_json[T](request: web.Request, kind: type[T]) -> T:
     """Read a JSON body of at most `MAX_BODY_BYTES` as the type `kind`. Raises HTTPBadRequest, also if it stalls."""
     try:
         return parse_json(await asyncio.wait_for(request.read(), IDLE_SECONDS), kind)
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         raise web.HTTPBadRequest(text="The upload stalled. Try again.") from None
 
 

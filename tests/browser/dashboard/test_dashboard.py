@@ -1,7 +1,5 @@
 """Browser tests: a scored campaign's page, and accessibility."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any

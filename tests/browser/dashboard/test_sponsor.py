@@ -1,7 +1,5 @@
 """A sponsor's path on a machine without a trainer: follow a job, download its model, and see another one canceled."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import zipfile

@@ -1,7 +1,5 @@
 """Phones without ether or tokens submit real photos and texts, leave, and are paid although the gateway crashes."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

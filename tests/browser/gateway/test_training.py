@@ -111,7 +111,7 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World, mon
         urls = [url + await asyncio.to_thread(invitation, world) for url in urls]
 
         with slow_renderers(4):
-            steady, closed, liar = await asyncio.gather(*map(compute, contexts, urls))
+            steady, closed, liar = await asyncio.gather(*map(compute, contexts, urls, strict=False))
             await set_hidden(steady, hidden=True)
             await shows(steady, "#compute-status", "Paused while this tab is hidden")
             await set_hidden(steady, hidden=False)

@@ -1,7 +1,5 @@
 """Payments are made exactly once despite process crashes and network faults."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import random

@@ -1,7 +1,5 @@
 """Payments are made exactly once despite three-block reorgs that drop transactions."""
 
-from __future__ import annotations
-
 import os
 import random
 import secrets

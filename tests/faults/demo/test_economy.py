@@ -5,8 +5,6 @@ and corrupted RPC requests; reorgs; bit flips in stored blocks; full disks; netw
 clocks; and minutes of clock skew on half of the machines. Participants that exit early are restarted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """An interrupted demo leaves no orphans and can be run again."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -33,7 +33,7 @@ class Member:
         self.reader = asyncio.create_task(self.read())
 
     @classmethod
-    async def start(cls, folder: Path, *options: str) -> "Member":
+    async def start(cls, folder: Path, *options: str) -> Member:
         arguments = [str(EXAMPLE), "--steps", "1000000", "--folder", str(folder), *options]
         return cls(await asyncio.create_subprocess_exec(sys.executable, *arguments, stdout=asyncio.subprocess.PIPE))
 

@@ -36,7 +36,7 @@ class Member:
     seen: list[dict[str, int]] = field(default_factory=list)
 
     @classmethod
-    def start(cls, bootstrap: list[str]) -> tuple["Member", str]:
+    def start(cls, bootstrap: list[str]) -> tuple[Member, str]:
         """Start a member and return it with its address."""
         command = [sys.executable, "-m", "tests.support.training.soak_member", *bootstrap]
         member = cls(subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True))

@@ -1,7 +1,5 @@
 """Local chain processes with the contracts deployed."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from pathlib import Path

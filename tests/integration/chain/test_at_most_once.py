@@ -1,7 +1,5 @@
 """Whatever happens to a broadcast and however far reads lag, a call executes once and never falsely fails."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Iterator

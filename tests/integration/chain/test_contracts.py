@@ -1,7 +1,5 @@
 """The typed bindings against the real contracts, on every local chain."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

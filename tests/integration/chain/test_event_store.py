@@ -1,7 +1,5 @@
 """The event store on real chains, with several processes, crashes and reorgs."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal

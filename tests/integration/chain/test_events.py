@@ -1,7 +1,5 @@
 """Event decoding and pagination."""
 
-from __future__ import annotations
-
 import pytest
 
 from hydra_node.chain.bindings.events import (

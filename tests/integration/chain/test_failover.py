@@ -1,7 +1,5 @@
 """Failover between healthy and faulty endpoints, over real sockets."""
 
-from __future__ import annotations
-
 import json
 import logging
 import socket

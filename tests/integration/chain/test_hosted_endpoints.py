@@ -1,7 +1,5 @@
 """The chain client and the daemons behind an endpoint that lags, prunes, limits and fails."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Retrying an interrupted send executes it once, and nothing is sent implicitly."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any

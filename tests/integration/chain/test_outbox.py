@@ -1,7 +1,5 @@
 """The outbox across restarts, reorgs, fee bumps and cancellations."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The projection of the events matches the contracts' state."""
 
-from __future__ import annotations
-
 import pytest
 
 from hydra_node.chain.bindings.structs import Result, TrainingTerms

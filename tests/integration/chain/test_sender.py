@@ -1,7 +1,5 @@
 """Sending: nonces across processes, stuck and lost transactions, failures after the simulation."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """CLI commands against a running devnet, in text and JSON mode."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

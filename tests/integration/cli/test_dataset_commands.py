@@ -1,7 +1,5 @@
 """Dataset and block store commands, without a chain."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """`hydra-node doctor` and on-chain peer discovery."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """Ephemeral peers can fetch content but stay out of routing tables and peer stores."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Commands with default settings and peers on other machines."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

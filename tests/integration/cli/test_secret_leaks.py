@@ -1,7 +1,5 @@
 """Private keys, passwords, recovery phrases and RPC API keys never leak to output, files or process arguments."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """Interrupting and resuming `hydra-node data submit`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

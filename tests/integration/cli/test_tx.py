@@ -1,7 +1,5 @@
 """`hydra-node tx`, `transfer` and `deploy`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

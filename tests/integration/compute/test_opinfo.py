@@ -78,7 +78,7 @@ def judge(info, sample):
     try:
         # In float32, torch's own error exceeds the tolerance on some samples.
         expected = Call(info.op, sample, torch.float64)()
-    except (RuntimeError, TypeError):
+    except RuntimeError, TypeError:
         return "fails in torch"
     call = Call(info.op, sample, torch.float32)
     try:

@@ -1,7 +1,5 @@
 """Only whoever has the dashboard's key can read it or make it act: no other site, and no other user of the computer."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

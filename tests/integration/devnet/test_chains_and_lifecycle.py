@@ -1,7 +1,5 @@
 """Launching, deploying to and daemonizing each local chain."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

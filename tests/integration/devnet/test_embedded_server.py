@@ -1,7 +1,5 @@
 """The embedded chain as a subprocess, accessed with web3.py over HTTP."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

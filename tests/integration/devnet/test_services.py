@@ -1,7 +1,5 @@
 """The devnet's bootstrap peer keeps a stable address."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A new user joins a running network with the few commands in the documentation."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

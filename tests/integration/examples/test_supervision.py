@@ -1,7 +1,5 @@
 """The demos' supervision of real processes."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

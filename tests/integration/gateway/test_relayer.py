@@ -1,7 +1,5 @@
 """The relayer's budget, refusals and commitments on a chain."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """On-chain scoring of a campaign: consensus, a copied commitment and crash recovery."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Iterator

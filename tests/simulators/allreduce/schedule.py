@@ -63,7 +63,7 @@ class Schedule:
     limit: float = 120.0
 
     @classmethod
-    def draw(cls, seed: int, max_peers: int = 9, *, has_roster: bool = True) -> "Schedule":
+    def draw(cls, seed: int, max_peers: int = 9, *, has_roster: bool = True) -> Schedule:
         """Generate a random schedule that keeps a majority alive and whose faults end after some seconds."""
         rng = random.Random(seed)
         peers = min(max_peers, rng.choice((3, 3, 4, 4, 5, 5, 6, 7, 9, 12, 16)))

@@ -34,7 +34,7 @@ class State:
     def constraints(self) -> BatchConstraints:
         return BatchConstraints(SIZE, self.step)
 
-    def after(self, result: memoryview) -> "State":
+    def after(self, result: memoryview) -> State:
         return State(self.step + 1, self.parameters - np.float32(0.1) * vectors.from_bytes(result))
 
 

@@ -110,7 +110,7 @@ class JobSchedule:
         return frozenset(name for name, attack in self.trainers.items() if attack is None)
 
     @classmethod
-    def draw(cls, seed: int) -> "JobSchedule":
+    def draw(cls, seed: int) -> JobSchedule:
         """Generate a schedule in which one honest trainer and all validators survive, and other faults end."""
         rng = random.Random(seed)
         trainers = _draw_trainers(rng)
@@ -137,7 +137,7 @@ class JobSchedule:
         )
 
     @classmethod
-    def draw_hostile_sponsor(cls, seed: int) -> "JobSchedule":
+    def draw_hostile_sponsor(cls, seed: int) -> JobSchedule:
         """Generate terms at the limits of what validators accept, and end the work at any moment. Nothing crashes."""
         rng = random.Random(seed)
         spec = _spec(rng.choice((1, 9, 20, 200)), rng.choice((0.0, 1e-9, 0.05, 0.99, 1.0)))

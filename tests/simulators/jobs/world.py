@@ -70,7 +70,7 @@ class World:
             for split in self.schedule.splits
         )
 
-    def reachable_from(self, name: str) -> list["Node"]:
+    def reachable_from(self, name: str) -> list[Node]:
         """Return the other nodes that would answer a request now."""
         return [node for other, node in self.nodes.items() if other != name and self.are_connected(name, other)]
 

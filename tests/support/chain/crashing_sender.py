@@ -1,7 +1,5 @@
 """A sender process that kills itself at a chosen outbox operation."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path
@@ -56,7 +54,7 @@ def pay(url: str, key: bytes, folder: str, receivers: list[str], moment: str) ->
         for receiver in receivers:
             call = ContractCall("payment", receiver, b"", value=1, gas=21_000)
             sender.send(call, key=receiver, timeout=6.0)
-    except (RpcUnavailableError, TransactionRejectedError):
+    except RpcUnavailableError, TransactionRejectedError:
         os._exit(3)
     except HydraError as error:
         os.write(2, f"{type(error).__name__}: {error}\n".encode())

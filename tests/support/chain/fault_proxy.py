@@ -1,7 +1,5 @@
 """A JSON-RPC proxy that injects seeded network and node faults."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import io

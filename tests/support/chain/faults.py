@@ -3,8 +3,6 @@
 A fault is a function from an `Exchange` to a `Reply`. To add one to `make rehearsal`, list it in `HOSTED_FAULTS`.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import time

@@ -1,7 +1,5 @@
 """A local chain with the contracts deployed, and helpers for sending on it."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Comparison of the event projection with the contracts' view functions."""
 
-from __future__ import annotations
-
 from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, RoundSummary, projection_of

@@ -34,7 +34,7 @@ class Kubo:
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
 
-    def connect(self, other: "Kubo") -> None:
+    def connect(self, other: Kubo) -> None:
         self.run("swarm", "connect", json.loads(other.run("id"))["Addresses"][0])
 
     def start(self) -> None:

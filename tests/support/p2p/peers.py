@@ -84,7 +84,7 @@ class RawClient:
         self.server = fingerprint(tls.getpeercert(binary_form=True))
 
     @classmethod
-    async def dial(cls, node: PeerNode) -> "RawClient":
+    async def dial(cls, node: PeerNode) -> RawClient:
         address = address_of(node)
         return cls(*await asyncio.open_connection(address.host, address.port, ssl=client_context()))
 

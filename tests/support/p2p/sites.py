@@ -5,7 +5,7 @@ import contextlib
 import queue
 import threading
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -16,8 +16,6 @@ from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from tests.support.p2p.peers import TIMEOUT, address_of, echo, until
-
-T = TypeVar("T")
 
 
 class Site:
@@ -35,7 +33,7 @@ class Site:
     def address(self) -> PeerAddress:
         return address_of(self.node)
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(2 * TIMEOUT)
 
     def wait(self, condition: Callable[[], object]) -> None:
@@ -55,7 +53,7 @@ class Site:
         """Wait until the node knows whether it has an open port."""
         self.wait(lambda: self.node.reachability.confirmed or self.node.reachability.mapping.failure)
 
-    def send(self, receiver: "Site", size: int) -> None:
+    def send(self, receiver: Site, size: int) -> None:
         """Transfer `size` bytes, as gradients would be, and wait for them to arrive."""
         self.run(self.bulk.send(receiver.node.peer_id, b"", bytes(size)))
         assert receiver._sizes.get(timeout=TIMEOUT) == size

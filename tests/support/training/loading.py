@@ -1,7 +1,5 @@
 """Open a job from the chain in the test's own process, where production would use a sandbox."""
 
-from __future__ import annotations
-
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.ipfs.kubo.client import IpfsClient

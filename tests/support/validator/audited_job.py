@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from unittest import mock
 
 import numpy as np
@@ -57,8 +57,6 @@ TICKET = 50 * HYDRA
 BLOCK_SECONDS = 1.0
 ADAMW = {"name": "adamw", "lr": 0.01}
 VIEW = array_view((8, 8), classes=10, scale=16)
-
-T = TypeVar("T")
 
 
 class Seat(NamedTuple):
@@ -144,7 +142,7 @@ class AuditedJob:
         receipt = await asyncio.to_thread(client.training.accuse, self.job.job_id, Role.TRAINER, cid)
         return receipt.event(Accused)
 
-    async def until(self, probe: Callable[[], T], what: str) -> T:
+    async def until[T](self, probe: Callable[[], T], what: str) -> T:
         """Return the first truthy result of `probe`. Fail at once if an agent does, and later if all fall silent."""
         try:
             async with stall_timeout(HUNG_SECONDS) as note_progress:

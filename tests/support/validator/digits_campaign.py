@@ -1,7 +1,5 @@
 """A seeded campaign on scikit-learn's digits with honest and dishonest contributors."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

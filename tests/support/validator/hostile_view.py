@@ -3,7 +3,7 @@
 import asyncio
 from collections import deque
 from contextlib import ExitStack
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 
 import numpy as np
 from msgspec.structs import replace
@@ -30,7 +30,6 @@ from hydra_node.runner.replay import ReplayVerdict, replay
 from tests.support.validator.scripted_swarm import DATA, MEMBERS, PEERS, SWARM, program
 from tests.support.validator.simulated_trainers import run_action
 
-M = TypeVar("M", bound=msg.Message)
 LOCAL_BATCH = 4
 EMPTY = np.zeros(0, np.float32)
 
@@ -241,7 +240,7 @@ class HostileView:
         proof = [*views, *(Entry(each.record, each.commit_proof) for each in steps[-1:])]
         self.send(msg.StateOffer(step=len(steps), size=size, payload=msg.pack_entries(proof)), donor)
 
-    def _take(self, kind: type[M]) -> list[tuple[str, M]]:
+    def _take[M: msg.Message](self, kind: type[M]) -> list[tuple[str, M]]:
         taken: list[tuple[str, M]] = [(each.to, each.message) for each in self._inbox if isinstance(each.message, kind)]
         self._inbox = [each for each in self._inbox if not isinstance(each.message, kind)]
         return taken

@@ -1,7 +1,5 @@
 """A per-test chain with a sponsor, contributors and validator subprocesses."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -12,7 +10,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from sklearn.datasets import load_digits
@@ -50,7 +48,6 @@ TERMS = CampaignTerms(
 )
 OFFER = Offer(reward=1000 * HYDRA, validator_fee=50 * HYDRA, duration=2 * WINDOW, window=WINDOW)
 """The windows are long enough for slow machines; `World.time_warp` skips the idle time."""
-T = TypeVar("T")
 
 
 class WaitFailedError(AssertionError):
@@ -185,7 +182,7 @@ class ValidatorProcess:
         return (self.world.folder / self.name / "errors.txt").read_text(encoding="utf-8")[-3000:]
 
 
-async def eventually(
+async def eventually[T](
     probe: Callable[[], T], what: str, seconds: float = HUNG_SECONDS, monitor: ValidatorProcess | None = None
 ) -> T:
     """Poll until `probe` returns a truthy value.

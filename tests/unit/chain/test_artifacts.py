@@ -1,7 +1,5 @@
 """The packaged artifacts match the Solidity sources and the deployment plan."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Validation of Host headers."""
 
-from __future__ import annotations
-
 import pytest
 
 from hydra_node.web.server import is_allowed_host

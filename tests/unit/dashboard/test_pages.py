@@ -1,7 +1,5 @@
 """Page data built from a snapshot, without a chain."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from typing import Any

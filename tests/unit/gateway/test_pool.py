@@ -39,7 +39,7 @@ class Scene:
     seconds: list[float] = field(default_factory=list)
 
     @classmethod
-    def of(cls, ledger: BrowserLedger, spec: dict[str, Any] | None = None, **options: Any) -> "Scene":
+    def of(cls, ledger: BrowserLedger, spec: dict[str, Any] | None = None, **options: Any) -> Scene:
         model = FlatModel.of(program(**spec or {}))
         ledger.open_job(JOB, TERMS)
         return cls(ledger, VirtualGateway(model, ledger, JOB, options=ComputeOptions(**options)), model)
@@ -84,7 +84,7 @@ def double(result: Gradient) -> Gradient:
 
 def test_unequal_phones_shorten_the_steps_and_are_paid_by_their_speed(ledger: BrowserLedger) -> None:
     scene = Scene.of(ledger)
-    fast, slow, distant = map(scene.invited, range(3), (Device(1.0), Device(3.0), Device(1.0, upload=3.0)))
+    fast, slow, distant = map(scene.invited, range(3), (Device(1.0), Device(3.0), Device(1.0, upload=3.0)), strict=True)
     assert all(scene.train(30))
 
     assert np.mean(scene.seconds[2:]) < ALONE / 2

@@ -1,7 +1,5 @@
 """The gateway's limits on connections, origins and uploads."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime

@@ -39,7 +39,7 @@ class Machine:
     monotonic_time: float = 1000.0
 
     @classmethod
-    def start(cls, folder: Path, chain: EvmChain | None = None) -> "Machine":
+    def start(cls, folder: Path, chain: EvmChain | None = None) -> Machine:
         chain = chain or EvmChain.open(ChainDatabase.open(None), HOSTED_CHAIN, int(time.time()) - NIGHT, FUNDS)
         saved = SavedTime(folder / "time")
         treasury, validator = (to_canonical_address(each.address) for each in (TREASURY, VALIDATOR))

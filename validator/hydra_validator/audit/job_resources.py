@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Executor
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -96,7 +95,7 @@ def fetch_inputs(services: Services, job_id: int, spec: TrainingSpec) -> None:
     pin_inputs(services.host.ipfs, spec, input_tag(job_id))
 
 
-async def assess(resources: "JobResources", thread: Executor) -> float:
+async def assess(resources: JobResources, thread: Executor) -> float:
     """Download and try a training job before accepting it, and return how many samples per second this machine replays.
 
     The blocking downloads run in `thread`.
@@ -170,8 +169,6 @@ Such a file is about as large as one state. The space is for the file itself, th
 model, so that accusations cannot crowd out the job's results.
 """
 
-T = TypeVar("T")
-
 
 class JobResources:
     """One validator's files and sandboxes for auditing one training job, and its judgments of the job's accusations.
@@ -222,14 +219,14 @@ class JobResources:
         # Not the default executor: these threads wait for the embedded storage node, which runs on that one.
         self._transfers = ShrinkingPool(TRANSFER_THREADS, "evidence")
 
-    async def compute(self, subject: str, call: partial[T], limits: CallLimits | None = None) -> T:
+    async def compute[T](self, subject: str, call: partial[T], limits: CallLimits | None = None) -> T:
         """Run `call` in the job's sandbox that holds the model, and return its result. See `SandboxScheduler.run`.
 
         `subject` names the work in errors. The default `limits` suffice for one training step.
         """
         return await self._run(subject, call, self._sandbox, limits or self._limits)
 
-    async def follow(self, subject: str, call: partial[T]) -> T:
+    async def follow[T](self, subject: str, call: partial[T]) -> T:
         """Run `call` in the job's sandbox that checks new steps, and return its result. See `SandboxScheduler.run`.
 
         That sandbox is separate from the one with the model, so that checking never waits for a replay.
@@ -252,7 +249,7 @@ class JobResources:
         """
         return self.journal.folder.with_name(f"replayed-{record.hex()}")
 
-    async def _run(self, subject: str, call: partial[T], sandbox: Sandbox, limits: CallLimits) -> T:
+    async def _run[T](self, subject: str, call: partial[T], sandbox: Sandbox, limits: CallLimits) -> T:
         if not self._has_inputs:
             await self.transfer(lambda: fetch_inputs(self.services, self.job_id, self.spec))
             self._has_inputs = True
@@ -263,7 +260,7 @@ class JobResources:
         self._follower_sandbox.close()
         self._sandbox.close()
 
-    async def transfer(self, work: Callable[[], T]) -> T:
+    async def transfer[T](self, work: Callable[[], T]) -> T:
         """Run a blocking function that waits for the block store or for peers in a thread, and return its result."""
         return await asyncio.get_running_loop().run_in_executor(self._transfers, work)
 

@@ -332,7 +332,7 @@ class CommitteeMember:
         self._certifier.on_resumed(CheckedPosition(head.step, head.record, head.state))
         return True
 
-    async def _offers(self, position: _Position) -> AsyncGenerator[tuple[str, OfferedStep], None]:
+    async def _offers(self, position: _Position) -> AsyncGenerator[tuple[str, OfferedStep]]:
         """Yield each source's version of the step that `position` needs. This member's own journal comes first."""
         launch = position.origin.launch
         known_views = position.views

@@ -55,7 +55,7 @@ class _Proposal(msgspec.Struct, frozen=True):
     seating: Seating | None = None
 
     @classmethod
-    def of(cls, link: bytes, move: Move) -> "_Proposal":
+    def of(cls, link: bytes, move: Move) -> _Proposal:
         if isinstance(move, Certificate):
             return cls(link, certificate=move)
         if isinstance(move, Launch):
@@ -251,7 +251,7 @@ class MoveProposer:
         try:
             response = await self._node.request(peer, self._protocol, body, timeout=ANSWER_SECONDS)
             answer = msgspec.msgpack.decode(response.body, type=_Answer)
-        except (PeerError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except PeerError, msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return  # it is asked again with the next proposal
         if signer_of(self._digest, answer.signature) == wallet:
             self._signatures[wallet] = answer.signature

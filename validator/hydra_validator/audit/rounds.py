@@ -9,7 +9,6 @@ import contextlib
 from collections import Counter
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from hydra_node.allreduce.core import record as records
 from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
@@ -36,8 +35,6 @@ STATE_SHARE = 1 / 4
 It is a fraction of the voting window, the time for one phase of a vote. Both tasks need the same sandbox, and slow
 accusations must not keep the sponsor from getting its model.
 """
-
-T = TypeVar("T")
 
 
 class TrainingRound:
@@ -71,7 +68,7 @@ class TrainingRound:
         self._trace: bytes | None = None
 
     @classmethod
-    async def load(cls, resources: JobResources, opened: RoundOpened) -> "TrainingRound":
+    async def load(cls, resources: JobResources, opened: RoundOpened) -> TrainingRound:
         """Return the round that `opened` announces, after fetching the result document of the final round before it."""
         settled = resources.services.watch.find(RoundSettled, job_id=resources.job_id)
         earlier = [event for event in settled if event.round < opened.round]
@@ -331,7 +328,7 @@ class TrainingRound:
             self._trace = await self._at_head("the draw", call)
         return self._trace
 
-    async def _at_head(self, subject: str, call: partial[T | None]) -> T:
+    async def _at_head[T](self, subject: str, call: partial[T | None]) -> T:
         """Run a call that returns None if the journal lacks the last certified state.
 
         If so, download it and try again.

@@ -9,7 +9,7 @@ and no state. However slow those are, and whomever they were shown to, honest ju
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -195,9 +195,6 @@ def _statements(inputs: RoundInputs) -> tuple[TrainerStatement, ...]:
     return tuple(statements)
 
 
-T = TypeVar("T")
-
-
 class JudgedAccusation(msgspec.Struct, frozen=True, array_like=True):
     """A validator's finding about an accusation against a training step.
 
@@ -253,7 +250,7 @@ class VoterReport(msgspec.Struct, frozen=True):
             report.findings.pop()
 
     @staticmethod
-    def decode(data: bytes) -> "VoterReport | None":
+    def decode(data: bytes) -> VoterReport | None:
         """Decode a report that any validator has put on chain. Returns None if it is malformed."""
         try:
             raw = decode_canonical(data, _Encoded)
@@ -353,7 +350,7 @@ class VoteReports:
     def _has_quorum(self, says: Callable[[VoterReport], bool]) -> bool:
         return sum(weight for weight, held in self._reports if says(held)) >= self._vote.quorum
 
-    def _agreed(self, value_of: Callable[[VoterReport], T | None]) -> T | None:
+    def _agreed[T](self, value_of: Callable[[VoterReport], T | None]) -> T | None:
         support = Counter[bytes]()
         for weight, held in self._reports:
             value = value_of(held)

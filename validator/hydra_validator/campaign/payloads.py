@@ -220,7 +220,7 @@ class Payloads:
             found = await self._inspect(reveal, packed)
         except TooLargeError:
             return reveal.rejected(TOO_LARGE)
-        except (InvalidCidError, MalformedNodeError, MalformedSubmissionError):
+        except InvalidCidError, MalformedNodeError, MalformedSubmissionError:
             return reveal.rejected(MALFORMED)
         has_same_count = found.item_count == reveal.item_count
         if not has_same_count or found.items_root != reveal.items_root:
@@ -276,6 +276,6 @@ class Payloads:
             failures = self.unchecked.pop(reveal, 0)
             try:
                 return await self.scoring.scheduler.run(f"submission {reveal.id}", call, limits, self.scoring.grant)
-            except (SandboxFailedError, asyncio.CancelledError):
+            except SandboxFailedError, asyncio.CancelledError:
                 self.unchecked[reveal] = failures + 1
                 raise

@@ -380,7 +380,7 @@ class _CheckerState:
         return dict(zip(places, self._meter.measure(clips, sentences), strict=True))
 
     @cached_property
-    def _meter(self) -> "ClipMeter":
+    def _meter(self) -> ClipMeter:
         from hydra_validator.scoring.sound.measures import ClipMeter  # needs the validator extra
 
         return ClipMeter(_read_models(self.ipfs, self.policy).get("encoder", {}), self.policy.languages)

@@ -14,7 +14,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any, NoReturn, TypeVar, TypeVarTuple
+from typing import Any, NoReturn
 
 import msgspec
 
@@ -60,8 +60,6 @@ _GAS_PER_PENALTY = 25_000
 _SUPERSEDED = {"OutsidePhase", "AlreadyVoted", "AcceptanceClosed", "AlreadyResponded", "CannotOpenRound"}
 
 _InRound = events.VoteOpened | events.ResultProposed | events.RoundSettled | events.RoundFailed
-T = TypeVar("T")
-Args = TypeVarTuple("Args")
 _log = logging.getLogger(__name__)
 
 
@@ -257,7 +255,7 @@ class JobAgent:
             self._compute_seconds = await self._judge.assess()
         return self._compute_seconds
 
-    async def _assess_then(self, work: Callable[[*Args], Awaitable[T]], *args: *Args) -> T:
+    async def _assess_then[*Args, T](self, work: Callable[[*Args], Awaitable[T]], *args: *Args) -> T:
         """Do `work`, but first make sure that a job which this validator never accepted fits its machine."""
         if not self._watch.is_member(self._job_id):
             await self._assess()
@@ -367,7 +365,7 @@ class JobAgent:
         record = await self._watch.call(self._secrets.get, self._key(opened))
         try:
             return None if record is None else msgspec.json.decode(str(record["json"]), type=Ballot)
-        except (KeyError, msgspec.DecodeError):
+        except KeyError, msgspec.DecodeError:
             _log.warning("job %d: the stored ballot is damaged, and is computed again", self._job_id)
             return None
 
@@ -507,7 +505,7 @@ class JobAgent:
 
     # Deadlines and retries
 
-    async def _in_time(self, work: Callable[[], Awaitable[T]], start: int, end: Callable[[], int]) -> T:
+    async def _in_time[T](self, work: Callable[[], Awaitable[T]], start: int, end: Callable[[], int]) -> T:
         """Retry `work` until shortly before the chain time `end()`, then raise UnsuitableJobError.
 
         `end` is asked again whenever the chain advances, since a phase can end early or become `_CANCELED`.
@@ -528,7 +526,7 @@ class JobAgent:
 
         return await race(self._retry(work, on_error), give_up())
 
-    async def _retry(
+    async def _retry[T](
         self, work: Callable[[], Awaitable[T]], on_error: Callable[[Exception], None] = lambda _: None
     ) -> T:
         """Repeat `work` until it succeeds. A local error must neither become a verdict nor stop the validator."""

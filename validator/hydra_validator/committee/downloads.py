@@ -28,7 +28,7 @@ async def read_file(host: Host, cid: Cid, limit: int, stall_seconds: float, bloc
 
 async def read_chunks(
     host: Host, cid: Cid, limit: int, stall_seconds: float, blocks: list[Cid]
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Download an untrusted file into the block store, and yield its content in pieces.
 
     Args:

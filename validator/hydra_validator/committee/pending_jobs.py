@@ -30,7 +30,7 @@ class PendingJobs:
         self._saved: dict[int, int] | None = None
         try:
             self._due_at = msgspec.json.decode(filesystem.read_shared(self._file), type=dict[int, int])
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             accepted = {event.job_id for event in history.find(Accepted, validator=client.address)}
             self._due_at = {job_id: 0 for job_id in accepted if (retained_until(history, job_id) or 0) >= history.now}
 

@@ -9,7 +9,7 @@ import contextlib
 import time
 from collections.abc import AsyncIterator, Callable
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import psutil
 from cachetools import LRUCache
@@ -25,8 +25,6 @@ BASE_SECONDS = 300.0  # the time that even the smallest work may take, since the
 TURN_SECONDS = 60.0
 MIN_PAUSE_SECONDS = 15.0
 _REMEMBERED_FAILURES = 10_000
-
-T = TypeVar("T")
 
 
 class TimeSliceQueue:
@@ -89,7 +87,7 @@ class SandboxScheduler:
             allowed = min(allowed, BASE_BYTES + 2 * memory)
         return CallLimits(BASE_SECONDS + seconds, allowed)
 
-    async def run(
+    async def run[T](
         self, subject: str, call: partial[T], limits: CallLimits, where: Sandbox | SandboxGrant = EMPTY_GRANT
     ) -> T:
         """Call a function in a sandbox, and return its result. Canceling this kills the sandbox's process.

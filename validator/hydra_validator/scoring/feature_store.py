@@ -116,7 +116,7 @@ class FeatureStore:
         """Return a value, or None if it is missing or damaged."""
         try:
             data = _file(self._folder, key).read_bytes() if self._folder else self._in_memory[key]
-        except (FileNotFoundError, KeyError):
+        except FileNotFoundError, KeyError:
             return None
         # Nothing is flushed to the disk, so a power cut can leave a file with any content.
         checksum, value = data[:_CHECKSUM_BYTES], data[_CHECKSUM_BYTES:]

@@ -76,7 +76,7 @@ class LabelAssessment(NamedTuple):
         best_other = np.where(one_hot, -np.inf, scores).max(axis=1)
         return cls((scores > own[:, None]).sum(axis=1), best_other - own, ordered[:, -1] - ordered[:, -2])
 
-    def take(self, which: Mask) -> "LabelAssessment":
+    def take(self, which: Mask) -> LabelAssessment:
         """Return the assessment of only the items that the mask `which` (n,) selects."""
         return LabelAssessment(self.rank[which], self.doubt[which], self.confidence[which])
 

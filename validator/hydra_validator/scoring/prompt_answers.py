@@ -26,7 +26,7 @@ class Authorship(Enum):
     """The sponsor provides all content, and the contributor only labels or transcribes it."""
 
     @classmethod
-    def of(cls, prompts: Prompts | None) -> "Authorship":
+    def of(cls, prompts: Prompts | None) -> Authorship:
         """Return who provides the rows' content in a campaign whose sponsor has posted these prompts, or none."""
         if prompts is None:
             return cls.CONTRIBUTOR

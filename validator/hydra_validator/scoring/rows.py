@@ -1,7 +1,5 @@
 """`Rows`, the arrays of features into which a campaign's items are encoded, and helpers to build them."""
 
-from __future__ import annotations
-
 import itertools
 import zlib
 from collections.abc import Iterable, Sequence

@@ -15,7 +15,7 @@ import operator
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 from blake3 import blake3
@@ -181,8 +181,6 @@ def _agree(reported: ShardReceipt, expected: ShardReceipt) -> bool:
     close = math.isclose(reported.squared_norm, expected.squared_norm, rel_tol=NORM_SLACK - 1)
     return close and msgspec.structs.replace(reported, squared_norm=expected.squared_norm) == expected
 
-
-T = TypeVar("T")
 
 MAX_ATTEMPT_JUMP = MAX_ATTEMPT_GAP // 16
 """The most by which a proposer raises its Paxos ballot number at once.
@@ -729,7 +727,7 @@ def _arrived(current: Reduction, view: MembershipView) -> tuple[dict[str, ShardR
     return arrived, rejected
 
 
-def _most_common(values: Iterable[T], default: T) -> T:
+def _most_common[T](values: Iterable[T], default: T) -> T:
     """Return the most frequent value, or `default` if it ties for first place or there are no values."""
     counts = Counter(values)
     return max((default, *counts), key=counts.__getitem__)

@@ -84,7 +84,7 @@ class Contributed(MemberEvent, frozen=True):
 class Summed(MemberEvent, frozen=True):
     """Event: the slice of the averaged gradient that the action `work` asked for has been computed as `total`."""
 
-    work: "Sum"
+    work: Sum
     total: VectorSlice
 
 

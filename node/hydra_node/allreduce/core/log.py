@@ -255,7 +255,7 @@ class Log:
     @classmethod
     def from_proof(
         cls, swarm: bytes, keys: SigningKeys, history_bytes: int, proof: Iterable[Entry], policy: MembershipPolicy
-    ) -> "Log":
+    ) -> Log:
         """Verify the entries that `Log.proof` returned on another peer, and return a log that continues after them.
 
         This lets a peer start from a snapshot of the training state without the steps before it.

@@ -151,7 +151,7 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
         return shards(self.size, self.owners, self.shares)
 
     @property
-    def proposal(self) -> "StepRecord":
+    def proposal(self) -> StepRecord:
         """This record as the leader proposed it: without the result's digest and the signatures of the sums."""
         return msgspec.structs.replace(self, result_digest=NO_DIGEST, sum_signatures=())
 

@@ -71,7 +71,7 @@ class StepConstraints:
     size: int = 0
     extra_steps: int = field(default=0, kw_only=True)
 
-    def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str]) -> "StepConstraints":
+    def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str]) -> StepConstraints:
         """Check that a step's assignment of samples is valid, and return the constraints on the step after it.
 
         Args:

@@ -22,7 +22,7 @@ _UNDERFLOW = 1e-13  # below this norm, float32's errors are no longer relative
 def shard_limit(norms: Sequence[float], weights: Sequence[float], codec: str) -> float:
     """Return the largest L2 norm that the weighted, quantized sum of gradient slices with these `norms` can have."""
     total = _UNDERFLOW
-    for norm, weight in zip(norms, weights, strict=True):  # `sum` rounds differently from Python 3.12 on
+    for norm, weight in zip(norms, weights, strict=True):  # `sum` compensates its rounding, and gives other bits
         # Owners use float32 weights, and that rounding changes the tiny weight of a huge contribution by much.
         total += norm * float(DTYPE.type(weight))
     return _MARGIN * CODECS[codec].max_growth * total

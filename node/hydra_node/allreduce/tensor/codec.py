@@ -48,7 +48,7 @@ class VectorSlice:
         squared = sum(self.norms) if self.norms else vectors.squared_norm(self.values)
         return math.inf if math.isnan(squared) else math.sqrt(squared)
 
-    def part(self, start: int, stop: int) -> "VectorSlice":
+    def part(self, start: int, stop: int) -> VectorSlice:
         """Return the elements from `start` to `stop` with their digests, without copying.
 
         Both must be chunk boundaries.

@@ -168,7 +168,7 @@ def decode_revert(call: str, data: bytes, message: str = "", *, transaction: str
     name = error["name"]
     try:
         values = offline_web3().codec.decode(get_abi_input_types(error), data[4:])
-    except (DecodingError, OverflowError, UnicodeDecodeError):
+    except DecodingError, OverflowError, UnicodeDecodeError:
         return RevertedError(
             call, name, {}, f"{split_words(name)}, with undecodable arguments", transaction=transaction
         )

@@ -1,7 +1,5 @@
 """The base classes of the generated events in `chain.bindings.events`."""
 
-from typing import TypeVar
-
 import msgspec
 
 
@@ -35,6 +33,3 @@ class JobEvent(ContractEvent, frozen=True):
     """The base class of the contract events that concern one campaign or training job, which `job_id` names."""
 
     job_id: int
-
-
-E = TypeVar("E", bound=ContractEvent)

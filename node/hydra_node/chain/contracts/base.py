@@ -104,7 +104,9 @@ class Contract:
             if self._rpc.request("eth_getCode", call["to"], "latest") != "0x":
                 raise HydraError(f"cannot decode the return data of {title}", remedy=remedy) from None
             raise HydraError(f"there is no {self.NAME} at {self.address}", remedy=remedy) from None
-        return from_abi(outputs[0], result[0]) if len(outputs) == 1 else tuple(map(from_abi, outputs, result))
+        return (
+            from_abi(outputs[0], result[0]) if len(outputs) == 1 else tuple(map(from_abi, outputs, result, strict=True))
+        )
 
     def send(self, name: str, *args: Any, key: str | None = None) -> Receipt:
         """Call the Solidity function `name` in a transaction, and wait until it is mined.

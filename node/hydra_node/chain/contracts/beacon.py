@@ -100,9 +100,9 @@ def _fetch(client: ChainClient, beacon: DrandBeacon, number: int) -> tuple[bytes
             answer = msgspec.json.decode(_download(f"{url.rstrip('/')}/public/{number}"), type=_Answer)
             signature = bytes.fromhex(answer.signature)
             return signature, beacon.verify(number, signature)
-        except (OSError, aiohttp.ClientError):
+        except OSError, aiohttp.ClientError:
             failures.add("no answer")
-        except (ValueError, msgspec.DecodeError, RecursionError, RevertedError):
+        except ValueError, msgspec.DecodeError, RecursionError, RevertedError:
             failures.add("an invalid answer")
     raise SeedUnavailableError(
         f"the drand relays gave {' or '.join(sorted(failures))} for round {number}",

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from functools import cached_property
 from pathlib import Path
-from typing import TypeVar
 
 from hydra_node.chain import frozen_abi
 from hydra_node.chain.abi.reverts import explain_reverts
@@ -42,7 +41,6 @@ from hydra_node.chain.tx.transactions import ContractCall, Receipt
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.system.filesystem import private_directory
 
-C = TypeVar("C", bound=Contract)
 CONNECT_TIMEOUT = 5.0
 FIRST_CONTACT_SECONDS = 20.0
 """How long a public chain's endpoint is retried if it has never worked, and so may be a wrong URL."""
@@ -198,7 +196,7 @@ class ChainClient:
         """The minimum stake of a trainer and of a validator, in wei, read from the chain on first use."""
         return {Role.TRAINER: self.training.min_trainer_stake(), Role.VALIDATOR: self.stakes.min_validator_stake()}
 
-    def _at(self, kind: type[C]) -> C:
+    def _at[C: Contract](self, kind: type[C]) -> C:
         address = self.deployment.address(kind.NAME)
         return kind(self.rpc, address, self.sender, lambda: self.currency, self._require_callable)
 

@@ -50,7 +50,7 @@ def read_text(rpc: Rpc, token: str, function: str) -> str:
         if len(answer) == _WORD_BYTES:  # early tokens return a bytes32
             return answer.rstrip(b"\0").decode()
         return str(decode(["string"], answer)[0])
-    except (DecodingError, OverflowError, UnicodeDecodeError):
+    except DecodingError, OverflowError, UnicodeDecodeError:
         return ""
 
 

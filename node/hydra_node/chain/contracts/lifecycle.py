@@ -7,10 +7,9 @@ are due.
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.bindings.base import E
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import (
     CommitteeDrawn,
     Declined,
@@ -33,7 +32,6 @@ from hydra_node.errors import HydraError
 ADVANCE_SECONDS = 10.0  # validators normally advance a job first, and pay the gas
 RETENTION_DAYS = 30
 """How long validators keep a job's inputs and its model or accepted data after it has ended."""
-T = TypeVar("T")
 
 
 class NoSuchJobError(HydraError):
@@ -122,7 +120,7 @@ def advance(client: ChainClient, job_id: int) -> bool:
     return True
 
 
-async def wait_for(client: ChainClient, job_id: int, probe: Callable[[Job], T | None], what: str) -> T:
+async def wait_for[T](client: ChainClient, job_id: int, probe: Callable[[Job], T | None], what: str) -> T:
     """Wait until `probe`, which is called with a job's state after each poll, returns something true, and return that.
 
     If the client has a wallet, it also moves the job past any deadline that nobody else acts on. A job always ends by
@@ -189,7 +187,7 @@ def wrong_kind(number: int, actual: Kind) -> NoSuchJobError:
     return NoSuchJobError(what, remedy=f"see: hydra-node job show {number}; {save}; in Python: {method}")
 
 
-def _latest(history: EventStore, kind: type[E], job_id: int) -> E:
+def _latest[E: ContractEvent](history: EventStore, kind: type[E], job_id: int) -> E:
     event = history.latest(kind, job_id=job_id)
     if event is None:
         raise no_such_job(job_id, may_be_lost=bool(history.rollbacks))

@@ -122,7 +122,7 @@ class Poller:
         self._waiters: dict[Future[_Poll], _Demand] = {}
         self._is_running = False
 
-    def subscribe(self) -> "Subscription":
+    def subscribe(self) -> Subscription:
         """Return a subscription with which one task waits for successive polls of the chain."""
         return Subscription(self)
 

@@ -22,11 +22,11 @@ from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from operator import attrgetter
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from cachetools import LRUCache
 
-from hydra_node.chain.bindings.base import ContractEvent, E, JobEvent
+from hydra_node.chain.bindings.base import ContractEvent, JobEvent
 from hydra_node.chain.events.archive import Archive
 
 SAVED_STATES = 8
@@ -37,8 +37,6 @@ If a query or a reorganization goes back further than all of them, the result is
 _REMEMBERED_EVENTS = 16_384  # in the archive's answers
 _FOLDED_AT_ONCE = 512
 
-S = TypeVar("S")
-J = TypeVar("J", bound=JobEvent)
 _Position = tuple[int, int, int]
 _START: _Position = (-1, 0, 0)
 _END: _Position = (sys.maxsize - 1, 0, 0)
@@ -46,7 +44,7 @@ _Table = dict[tuple[Hashable, ...], list[int]]  # ascending offsets of events, b
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Fold(Generic[S]):
+class Fold[S]:
     """A rule that reduces contract events to a state, such as a total, which `EventIndex.fold` updates incrementally.
 
     Define each rule once, as a constant, because the saved states are keyed by its identity.
@@ -92,7 +90,7 @@ class EventIndex:
             archived = self._archive.all(first_block) if self._archive else ()
             return [*archived, *self._events[self._offset_of(first_block) :]]
 
-    def find(self, kind: type[E], /, *, final: bool = False, **values: Hashable) -> list[E]:
+    def find[E: ContractEvent](self, kind: type[E], /, *, final: bool = False, **values: Hashable) -> list[E]:
         """Return the matching events in chain order: `history.find(JobOpened, job_id=3)`.
 
         Args:
@@ -130,14 +128,14 @@ class EventIndex:
             query = ("jobs", kind, frozenset(values.items()))
             return self._recall(query, lambda archive: archive.job_ids(kind, values)) + recent
 
-    def unpaired(self, opening: type[J], closing: type[JobEvent]) -> list[J]:
+    def unpaired[J: JobEvent](self, opening: type[J], closing: type[JobEvent]) -> list[J]:
         """Return the `opening` event of each job that has no `closing` event, in chain order."""
         with self._index_lock:
             archived = self._recall(("unpaired", opening, closing), lambda archive: archive.unpaired(opening, closing))
             candidates = archived + self._recent(opening, {}, _START, _END)
             return [each for each in candidates if not self._matches(closing, {"job_id": each.job_id})]
 
-    def fold(
+    def fold[S](
         self,
         rule: Fold[S],
         /,

@@ -257,7 +257,7 @@ class LogDecoder:
         try:
             layout = layouts_in(contract)[topics[0]]
             fields = layout.decode(topics[1:], _to_bytes(log["data"]))
-        except (LookupError, ValueError, DecodingError):
+        except LookupError, ValueError, DecodingError:
             if contract == _ERC20:  # any ERC-20, which may have events of its own
                 return None
             raise HydraError(

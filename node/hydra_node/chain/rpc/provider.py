@@ -15,8 +15,6 @@ accepted as an answer. A read of the "latest" state names that block by number, 
 Times are in seconds.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

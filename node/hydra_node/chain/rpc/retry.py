@@ -5,7 +5,6 @@ import math
 import random
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from hydra_node.chain.rpc.errors import NoResponseError, RpcUnavailableError
 
@@ -28,7 +27,6 @@ WAIT_FOR_THE_HOST = (
     "A campus or guest Wi-Fi may keep you from it (client isolation). If it has a new link: hydra-node join NEW_LINK"
 )
 
-T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 
@@ -51,7 +49,7 @@ class RetryPolicy:
         """Whether requests are retried without a time limit, as they are in a daemon."""
         return math.isinf(self.patience)
 
-    def retry(self, attempt: Callable[[], T]) -> T:
+    def retry[T](self, attempt: Callable[[], T]) -> T:
         """Repeat `attempt`, with exponential backoff and jitter, for as long as it raises `NoResponseError`.
 
         Raises:

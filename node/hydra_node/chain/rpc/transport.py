@@ -182,7 +182,7 @@ def _parse_object(body: bytes, max_values: int) -> dict[str, Any]:
     try:
         # Long integers are slow to convert. A function in Python lets other threads run between two of them.
         parsed = json.loads(body.decode(errors="replace"), parse_int=lambda digits: int(digits))  # noqa: PLW0108
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return parsed if isinstance(parsed, dict) else {}
 

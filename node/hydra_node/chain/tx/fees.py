@@ -3,8 +3,6 @@
 The charges of rollups are measured, so no list of chains is needed.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from hydra_node.chain.rpc.client import Rpc

@@ -319,7 +319,7 @@ class Sender:
             operation = self._thread.operation = TxScope(owner)
             try:
                 yield operation
-            except (RevertedError, TransactionReplacedError):
+            except RevertedError, TransactionReplacedError:
                 self._mark_reported(operation)  # these are outcomes too, after which a retry is a new attempt
                 raise
             else:

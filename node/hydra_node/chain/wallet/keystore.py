@@ -340,7 +340,7 @@ def _read_keystore(path: Path) -> dict[str, Any]:
     try:
         with path.open("rb") as file:
             raw = file.read(MAX_KEYSTORE + 1)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise WalletNotFoundError(
             f"there is no wallet {path.stem!r} in {path.parent}",
             remedy=f"create one with: hydra-node wallet new {path.stem}",

@@ -79,7 +79,7 @@ class SecretStore:
                 packed = msgspec.json.decode(file.read(MAX_RECORD), type=dict[str, int | str | _Binary])
         except FileNotFoundError:
             return None
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             # Not kept aside: it may hold most of a key that a revocation would then fail to destroy.
             _log.warning("deleting the damaged file %s", path)
             filesystem.remove(path)

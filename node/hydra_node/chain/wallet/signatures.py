@@ -65,5 +65,5 @@ def _signer(message: SignableMessage, signature: bytes) -> str | None:
         return None
     try:
         return str(Account.recover_message(message, signature=signature))
-    except (BadSignature, ValidationError, ValueError):
+    except BadSignature, ValidationError, ValueError:
         return None

@@ -78,7 +78,7 @@ def invite(
         )
 
 
-def _show_invitation(output: Output, made: "CampaignInvitation") -> None:
+def _show_invitation(output: Output, made: CampaignInvitation) -> None:
     output.event("invitation", f"invitation {made.key} covers {made.max_items:,} items", **asdict(made))
     if made.link and not output.as_json:
         output.note(f"give this secret link to one contributor: {made.link}")

@@ -49,7 +49,7 @@ def _key_in_backup(text: str) -> str | None:
     """Return the private key, if the text is what **Back up key** saves on a gateway's page."""
     try:
         return msgspec.json.decode(text, type=_PageBackup).private_key
-    except (msgspec.DecodeError, RecursionError, UnicodeError):
+    except msgspec.DecodeError, RecursionError, UnicodeError:
         return None
 
 

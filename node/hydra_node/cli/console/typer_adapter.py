@@ -13,7 +13,7 @@ import inspect
 from collections.abc import Callable
 from concurrent.futures import CancelledError
 from inspect import Parameter
-from typing import Any, TypeVar, get_args, get_type_hints
+from typing import Any, get_args, get_type_hints
 
 import typer
 from typer.core import TyperGroup, TyperOption
@@ -27,7 +27,6 @@ from hydra_node.session.config import SETTINGS, Config
 from hydra_node.system.options import Options
 
 INTERRUPTED = 130
-Command = TypeVar("Command", bound=Callable[..., Any])
 
 WITH_ANNOUNCE = FlagsOf(Config)
 """Annotates a command's `client` parameter to add the flag `--announce`, which publishes the node's address on chain.
@@ -93,7 +92,7 @@ class StrictCommand(BriefHelpCommand):
         """Run the command. After Ctrl-C, SIGTERM or `volunteer stop`, it cleans up and exits with 130."""
         try:
             return super().invoke(ctx)
-        except (KeyboardInterrupt, CancelledError):
+        except KeyboardInterrupt, CancelledError:
             raise SystemExit(INTERRUPTED) from None
         finally:
             stop_spinner()
@@ -102,7 +101,9 @@ class StrictCommand(BriefHelpCommand):
 class Commands(typer.Typer):
     """A Typer application whose commands may take `Options` dataclasses, a `client` and an `output` as parameters."""
 
-    def command(self, name: str | None = None, **settings: Any) -> Callable[[Command], Command]:
+    def command[Command: Callable[..., Any]](
+        self, name: str | None = None, **settings: Any
+    ) -> Callable[[Command], Command]:
         """Return a decorator that registers a function as a command, and leaves the function unchanged."""
         register = super().command
 

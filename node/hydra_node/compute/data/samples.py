@@ -1,7 +1,5 @@
 """Collections of training samples, either as arrays in memory or read on demand, and a job's validation split."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace

@@ -257,7 +257,7 @@ class ProgramLayout(ABC):
     manifest: ProgramManifest
 
     @abstractmethod
-    def read_parameters(self) -> "Vector":
+    def read_parameters(self) -> Vector:
         """Read the initial trainable weights into a new flat vector. Raises HydraError."""
 
     @abstractmethod
@@ -272,7 +272,7 @@ class ProgramLayout(ABC):
         """Return the shape of each trainable parameter, in the order of the flat vector."""
         return {parameter.name: parameter.shape for parameter in self.manifest.parameters}
 
-    def unflatten(self, vector: "Vector", prefix: str = "") -> dict[str, "Vector"]:
+    def unflatten(self, vector: Vector, prefix: str = "") -> dict[str, Vector]:
         """Split a flat vector, such as the parameters or a gradient, into one shaped view for each trainable tensor.
 
         Each view's key is `prefix` followed by the tensor's name.

@@ -185,7 +185,7 @@ class FlatModel(Model):
         self._executor.accumulate_each(runs, spare_bytes)
         losses = [float(run.totals["loss"]) for run in runs]
         traces = [run.totals["trace"] for run in runs]
-        return add_gradients(self.size, map(Gradient, vectors, losses, traces))
+        return add_gradients(self.size, map(Gradient, vectors, losses, traces, strict=False))
 
     def micro_gradient(self, batch: MicroBatch) -> Gradient:
         return self._accumulate([batch])

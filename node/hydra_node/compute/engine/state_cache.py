@@ -63,7 +63,7 @@ class StateCache:
         file = self._file(key)
         try:
             entry = _DECODER.decode(SecretBox(key).decrypt(file.read_bytes()))
-        except (OSError, CryptoError):
+        except OSError, CryptoError:
             return None
         with contextlib.suppress(OSError):  # a sandbox may not set times, and its cache serves only one job
             os.utime(file)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self
 
 import numpy as np
 
@@ -39,7 +39,6 @@ from hydra_node.errors import HydraError
 _MIN_MEASURED_SECONDS = 0.1 if sys.platform == "win32" else 0.0
 _LOOKAHEAD_PIECES = 8
 
-_T = TypeVar("_T")
 _log = logging.getLogger(__name__)
 
 
@@ -423,7 +422,7 @@ class TrainingWorkload:
         if step != self.training.step:
             raise HydraError(f"step {step} was requested out of order", expected=f"step {self.training.step}")
 
-    async def _in_thread(self, work: Callable[[], _T]) -> _T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         working = asyncio.get_running_loop().run_in_executor(self._thread, work)
         # A pause abandons a step, and closing then ends its work with an exception, which asyncio would log as lost.
         working.add_done_callback(lambda done: done.cancelled() or done.exception())

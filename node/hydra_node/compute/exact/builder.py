@@ -1,7 +1,5 @@
 """Write a graph as if with an array library: each operation on a `Value` adds nodes instead of computing."""
 
-from __future__ import annotations
-
 import enum
 import functools
 import math

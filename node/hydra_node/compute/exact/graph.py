@@ -133,7 +133,7 @@ class View(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=T
                 runs.append((length, stride))
         return runs or [(1, 1)]
 
-    def is_all_of(self, node: "Node") -> bool:
+    def is_all_of(self, node: Node) -> bool:
         """Return whether the view reads every element of `node`'s result once, in order."""
         return self.runs() == [(node.size, 1)]
 

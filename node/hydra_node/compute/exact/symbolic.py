@@ -4,8 +4,6 @@ The operators are intercepted below autograd. A model therefore needs no changes
 like its forward pass.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Callable, Mapping, Sequence

@@ -59,7 +59,7 @@ class WeightedBatch(NamedTuple):
     weights: Array
     keys: Array
 
-    def take(self, rows: slice) -> "WeightedBatch":
+    def take(self, rows: slice) -> WeightedBatch:
         """Return the samples in a slice of the batch's rows, with their weights and keys."""
         tensors = {name: tensor[rows] for name, tensor in self.tensors.items()}
         return WeightedBatch(tensors, self.weights[rows], self.keys[rows])
@@ -86,7 +86,7 @@ class Difference(NamedTuple):
 
 
 @contextlib.contextmanager
-def compare_with_torch(module: nn.Module, loss: tracing.Loss, graphs: Sequence[Graph]) -> Iterator["Comparison"]:
+def compare_with_torch(module: nn.Module, loss: tracing.Loss, graphs: Sequence[Graph]) -> Iterator[Comparison]:
     """Yield a `Comparison`, which checks a module's traced gradient `graphs` against plain torch.
 
     Running the module may change it, as by updating a counter or a cache. Such changes are undone when the `with` block

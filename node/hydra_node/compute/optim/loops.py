@@ -5,7 +5,7 @@ reorders them unless it is given `fastmath`, so the result is the same on every 
 """
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 import numba
 import numpy as np
@@ -16,11 +16,9 @@ Matrix = npt.NDArray[np.float64]
 
 LANES = 256
 
-_Function = TypeVar("_Function", bound=Callable[..., Any])
 
-
-def _compile(function: _Function) -> _Function:
-    return cast(_Function, numba.njit(cache=True, nogil=True, error_model="numpy")(function))
+def _compile[Function: Callable[..., Any]](function: Function) -> Function:
+    return cast(Function, numba.njit(cache=True, nogil=True, error_model="numpy")(function))
 
 
 class SgdFactors(NamedTuple):

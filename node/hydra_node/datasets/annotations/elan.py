@@ -22,7 +22,7 @@ _Span = tuple[float, float]
 _MAX_DEPTH = 50  # of tiers below each other. It also ends a loop of references.
 
 
-def parse_xml(text: str) -> "Element":
+def parse_xml(text: str) -> Element:
     """Return the root element of an .eaf file. Raises ValueError if it is malformed."""
     try:
         root: Element = ElementTree.fromstring(text.lstrip())
@@ -60,7 +60,7 @@ def parse(text: str) -> Annotations:
     return Annotations(found, list(_media(root)))
 
 
-def _erase_drafts(tier: "Element", marks: Container[tuple[str, str]]) -> int:
+def _erase_drafts(tier: Element, marks: Container[tuple[str, str]]) -> int:
     """Empty those annotations of a tier whose ID and text are among the `marks`, and return their number."""
     drafted = (each for each in tier.iterfind("ANNOTATION/*") if (_id(each), _text(each)) in marks)
     found = [value for each in drafted for value in each.iter("ANNOTATION_VALUE")]
@@ -69,7 +69,7 @@ def _erase_drafts(tier: "Element", marks: Container[tuple[str, str]]) -> int:
     return len(found)
 
 
-def _media(root: "Element") -> Iterator[MediaLink]:
+def _media(root: Element) -> Iterator[MediaLink]:
     for descriptor in root.iter("MEDIA_DESCRIPTOR"):
         offset = float(descriptor.get("TIME_ORIGIN") or 0) / 1000
         for url in filter(None, map(descriptor.get, ("RELATIVE_MEDIA_URL", "MEDIA_URL"))):
@@ -84,7 +84,7 @@ def local_path(url: str) -> str:
     return re.sub(r"^file:(?:/+(?=\.\.?/|[A-Za-z]:)|//(?=/))?", "", url)
 
 
-def find_spans(root: "Element") -> dict[str, _Span]:
+def find_spans(root: Element) -> dict[str, _Span]:
     """Return the stretch of each annotation that has one, by the annotation's ID."""
     slots = root.iterfind("TIME_ORDER/TIME_SLOT[@TIME_VALUE]")
     times = {each.get("TIME_SLOT_ID", ""): float(each.attrib["TIME_VALUE"]) / 1000 for each in slots}
@@ -103,7 +103,7 @@ def find_spans(root: "Element") -> dict[str, _Span]:
     return spans
 
 
-def _aligned_spans(annotations: Sequence["Element"], times: Mapping[str, float]) -> Iterator[tuple[str, _Span]]:
+def _aligned_spans(annotations: Sequence[Element], times: Mapping[str, float]) -> Iterator[tuple[str, _Span]]:
     """Yield the ID and the stretch of a tier's annotations. Those that meet at slots without a time share theirs."""
     following = {each.get("TIME_SLOT_REF1", ""): each for each in annotations}
     for first in annotations:
@@ -118,7 +118,7 @@ def _aligned_spans(annotations: Sequence["Element"], times: Mapping[str, float])
             yield from ((_id(each), (times[start], times[end])) for each in chain)
 
 
-def _texts_by_span(tier: "Element", spans: Mapping[str, _Span]) -> dict[_Span | None, list[str]]:
+def _texts_by_span(tier: Element, spans: Mapping[str, _Span]) -> dict[_Span | None, list[str]]:
     """Group the texts of a tier by their stretch, each group in the order of speaking."""
     texts: dict[_Span | None, list[str]] = defaultdict(list)
     for annotation in _in_order(tier.findall("ANNOTATION/*")):
@@ -126,7 +126,7 @@ def _texts_by_span(tier: "Element", spans: Mapping[str, _Span]) -> dict[_Span | 
     return texts
 
 
-def _in_order(annotations: Sequence["Element"]) -> Iterator["Element"]:
+def _in_order(annotations: Sequence[Element]) -> Iterator[Element]:
     """Yield each annotation after the one that it names as its predecessor, or at whose end it starts."""
     ends = {each.get("TIME_SLOT_REF2"): _id(each) for each in annotations if "TIME_SLOT_REF2" in each.attrib}
     left = {_id(each): each for each in annotations}
@@ -139,7 +139,7 @@ def _in_order(annotations: Sequence["Element"]) -> Iterator["Element"]:
         yield from reversed(chain)
 
 
-def speaker_of(name: str, elements: Mapping[str, "Element"]) -> str:
+def speaker_of(name: str, elements: Mapping[str, Element]) -> str:
     """Return the participant of a tier or of the nearest tier above it, or else the speaker in one of their names."""
     line = [name]
     while (parent := elements[line[-1]].get("PARENT_REF", "")) in elements and len(line) < _MAX_DEPTH:
@@ -149,9 +149,9 @@ def speaker_of(name: str, elements: Mapping[str, "Element"]) -> str:
     return next(filter(None, participants), "") or next(filter(None, map(tiers.speaker_in, named)), "")
 
 
-def _text(annotation: "Element") -> str:
+def _text(annotation: Element) -> str:
     return one_line(annotation.findtext("ANNOTATION_VALUE", ""))
 
 
-def _id(annotation: "Element") -> str:
+def _id(annotation: Element) -> str:
     return annotation.get("ANNOTATION_ID", "")

@@ -166,7 +166,7 @@ class AudioFile:
             self._container.close()
             self._container = None
 
-    def _open(self) -> "InputContainer":
+    def _open(self) -> InputContainer:
         import av
 
         self.close()
@@ -251,7 +251,7 @@ def _cut_off_error() -> InvalidDataError:
     return InvalidDataError("the file is cut off before the end of its recording", remedy=_COPY_AGAIN)
 
 
-def _decode_part(container: "InputContainer", part: Excerpt, *, is_cut_off: bool) -> Clip:
+def _decode_part(container: InputContainer, part: Excerpt, *, is_cut_off: bool) -> Clip:
     """Decode only the frames around a part, so that its cost does not depend on the length of the file."""
     seconds = part.end - part.start
     if round(seconds, 3) > MAX_SECONDS:
@@ -263,7 +263,7 @@ def _decode_part(container: "InputContainer", part: Excerpt, *, is_cut_off: bool
     start = part.start + origin
     is_transport_stream = container.format.name == "mpegts"
 
-    def time_of(frame: "AudioFrame") -> float:
+    def time_of(frame: AudioFrame) -> float:
         time = _time_of(frame)
         return time - _CLOCK_SECONDS if is_transport_stream and time - origin > _CLOCK_SECONDS / 2 else time
 
@@ -282,12 +282,12 @@ def _decode_part(container: "InputContainer", part: Excerpt, *, is_cut_off: bool
     return _to_clip(frames, skipped, round(seconds * SAMPLE_RATE))
 
 
-def _lead_seconds(container: "InputContainer") -> float:
+def _lead_seconds(container: InputContainer) -> float:
     """Return how long before a part to start decoding. AVCHD is searched by its pictures, not by its sound."""
     return _TRANSPORT_LEAD_SECONDS if container.format.name == "mpegts" else _LEAD_SECONDS
 
 
-def _decode_stretches(container: "InputContainer") -> Iterator[NDArray[np.float32]]:
+def _decode_stretches(container: InputContainer) -> Iterator[NDArray[np.float32]]:
     """Yield all of a file's sound. Where its timestamps skip, as in a video that has lost frames, there is silence."""
     import av
 
@@ -315,13 +315,13 @@ def _decode_stretches(container: "InputContainer") -> Iterator[NDArray[np.float3
         raise failure
 
 
-def _time_of(frame: "AudioFrame") -> float:
+def _time_of(frame: AudioFrame) -> float:
     if frame.time is None:
         raise InvalidDataError("the audio has no timestamps by which to find a part", remedy="convert it to FLAC")
     return frame.time
 
 
-def _read_frames(container: "InputContainer", lead: float = 0) -> Iterator["AudioFrame"]:
+def _read_frames(container: InputContainer, lead: float = 0) -> Iterator[AudioFrame]:
     """Yield the decoded frames of a file's audio track, and stop as soon as it exceeds a limit.
 
     The frames may last `lead` seconds longer than a clip, if the caller discards those.
@@ -339,7 +339,7 @@ def _read_frames(container: "InputContainer", lead: float = 0) -> Iterator["Audi
             yield frame
 
 
-def _choose_track(container: "InputContainer") -> "AudioStream":
+def _choose_track(container: InputContainer) -> AudioStream:
     """Return a file's one audio track. An iPhone adds the same sound in spatial form, which is passed over."""
     codecs = [each.codec_context.name if each.codec_context else "unknown" for each in container.streams.audio]
     if not codecs:
@@ -355,7 +355,7 @@ def _choose_track(container: "InputContainer") -> "AudioStream":
     return ordinary[0]
 
 
-def _to_clip(frames: Iterable["AudioFrame"], skipped: int = 0, length: int = MAX_SAMPLES) -> Clip:
+def _to_clip(frames: Iterable[AudioFrame], skipped: int = 0, length: int = MAX_SAMPLES) -> Clip:
     import av
 
     # By default, each resampler starts a thread for every core, and keeps them until the garbage collector runs.
@@ -379,7 +379,7 @@ def _to_clip(frames: Iterable["AudioFrame"], skipped: int = 0, length: int = MAX
     return from_bytes(samples.astype("<i2").tobytes())
 
 
-def _check_frame(frame: "AudioFrame") -> None:
+def _check_frame(frame: AudioFrame) -> None:
     _check_rate(frame.sample_rate)
     if frame.layout.nb_channels > _MAX_CHANNELS:
         raise InvalidDataError(f"the audio has more than {_MAX_CHANNELS} channels")

@@ -36,7 +36,7 @@ _MAX_TEXT_LISTS = 5  # more text files beside recordings are transcripts or note
 _FIRST_ROWS = 20  # by which the layout of a table is judged
 
 
-def open_source(name: str, options: ReadOptions, scratch: Path, report: Report) -> "Source":
+def open_source(name: str, options: ReadOptions, scratch: Path, report: Report) -> Source:
     """Open the file, folder or archive at the path `name`, and choose which of its files hold the data.
 
     Args:

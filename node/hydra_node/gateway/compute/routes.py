@@ -287,7 +287,7 @@ class ComputeService:
             except protocol.InvalidMessageError as error:
                 code = REJECTED
                 reason = str(error)
-            except (TimeoutError, ConnectionError):
+            except TimeoutError, ConnectionError:
                 code = WSCloseCode.TRY_AGAIN_LATER
                 reason = "The connection is too slow."
             finally:

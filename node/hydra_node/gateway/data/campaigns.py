@@ -7,7 +7,7 @@ import asyncio
 import json
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
-from typing import IO, Annotated, Any, TypeVar
+from typing import IO, Annotated, Any
 
 import msgspec
 from aiohttp import web
@@ -36,7 +36,6 @@ MAX_PASSED = 10_000
 MAX_PASSED_BYTES = 8 * MAX_PASSED
 MAX_SHOWN_CLASSES = 12
 """How many of a campaign's rarest classes the page is told about, besides all groups that the sponsor has asked for."""
-T = TypeVar("T")
 CampaignNumber = Annotated[int, msgspec.Meta(ge=1, lt=10**18)]
 Commitment = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-f]{64}\Z")]
 _BEGINNING = web.RequestKey[IO[bytes] | None]("beginning")
@@ -204,7 +203,7 @@ class CampaignApi(ABC):
         return web.json_response(self._relayer.status(submission))
 
 
-async def _read_list(request: web.Request, kind: type[T]) -> T:
+async def _read_list[T](request: web.Request, kind: type[T]) -> T:
     """Return the prompts that a request's JSON body names, as a `kind`. Raises an HTTP error."""
     chunks = [chunk async for chunk in read_chunks(request, MAX_PASSED_BYTES)]
     return parse_json(b"".join(chunks), kind)
@@ -230,5 +229,5 @@ async def read_chunks(request: web.Request, limit: int) -> AsyncIterator[bytes]:
             if received > limit:
                 raise web.HTTPRequestEntityTooLarge(limit, received, text="Too many items.")
             yield chunk
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         raise web.HTTPRequestTimeout(text="The upload stalled. Try again.") from None

@@ -175,7 +175,7 @@ class PeopleFiles:
         try:
             data = filesystem.read_shared(self._copy)
             copy = msgspec.json.decode(data, type=_Copy)
-        except (FileNotFoundError, msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+        except FileNotFoundError, msgspec.DecodeError, RecursionError, UnicodeDecodeError:
             return None
         if copy.sha256 != _checksum(copy.format, bytes(copy.people)):
             return None
@@ -194,7 +194,7 @@ class PeopleFiles:
                 found = db.execute(f"SELECT {_COLUMNS} FROM people ORDER BY number").fetchall()  # noqa: S608
             named = [dict(zip(PersonRow.__struct_fields__, each, strict=True)) for each in found]
             return msgspec.convert(named, list[PersonRow], builtin_types=[bytes])
-        except (msgspec.ValidationError, UnicodeDecodeError):
+        except msgspec.ValidationError, UnicodeDecodeError:
             return None
         except NewerFormatError:
             if self._read_copy():  # a later release would have changed that too, so the version itself is damaged

@@ -187,7 +187,7 @@ class PeopleStore:
             rows[index] = replace(rows[index], secret=secret, secret_hash=hash_secret(secret), link_changed_at=now)
         return _person(rows[index])
 
-    def merge(self, other: "PeopleStore") -> None:
+    def merge(self, other: PeopleStore) -> None:
         """Add the people of another store of the same network, such as a backup's, and lose nothing that is newer here.
 
         A person whom both have keeps the later state and the later link, but one who is removed here stays removed. If

@@ -99,7 +99,7 @@ def _collect(folder: HostFolder, file: Path, report: Listener) -> None:
     try:
         campaign = msgspec.json.decode(filesystem.read_shared(file), type=campaigns.OldCampaign)
         problems = filling.fill_collection(folder, campaign, report)
-    except (NewerFormatError, OSError):
+    except NewerFormatError, OSError:
         raise
     except Exception as error:  # noqa: BLE001  any member of 0.5 could open a campaign, and none may block the host
         _log.info("%s cannot be migrated", file, exc_info=True)

@@ -127,7 +127,7 @@ def _read_cache(file: Path, folder: HostFolder) -> _Logs | None:
                 raw = json.loads(text)
                 data, *topics = (bytes.fromhex(each[2:]) for each in (raw["data"], *raw["topics"]))
                 logs.append(_RawLog(block, time, raw["address"].lower(), topics, data))
-        except (sqlite3.DatabaseError, ValueError, KeyError):
+        except sqlite3.DatabaseError, ValueError, KeyError:
             return None
     return _Logs(file.stem.rpartition("-")[0], logs, logs[-1].timestamp) if logs else None
 

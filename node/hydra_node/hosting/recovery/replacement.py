@@ -88,7 +88,7 @@ def note_deployment(folder: HostFolder) -> ChainRecord:
     return record
 
 
-def genesis(folder: HostFolder, record: ChainRecord) -> dict[Address, "GenesisAccount"]:
+def genesis(folder: HostFolder, record: ChainRecord) -> dict[Address, GenesisAccount]:
     """Return the accounts with which the host's next chain begins. The treasury owns all ether."""
     from hydra_node.devnet.embedded.evm import GenesisAccount  # py-evm takes a third of a second to import
 
@@ -98,7 +98,7 @@ def genesis(folder: HostFolder, record: ChainRecord) -> dict[Address, "GenesisAc
     return accounts
 
 
-def continue_numbers(chain: "EvmChain", deployment: Deployment, record: ChainRecord) -> None:
+def continue_numbers(chain: EvmChain, deployment: Deployment, record: ChainRecord) -> None:
     """Let the jobs on a chain that has just got its contracts be numbered above those of the host's former chains."""
     if record.jobs_before and not record.has_chain:
         chain.overwrite_storage(
@@ -134,7 +134,7 @@ def _check_database(folder: HostFolder, deployment: Deployment, record: ChainRec
             addresses = {name: to_canonical_address(each) for name, each in deployment.addresses.items()}
             is_whole = all(map(state.get_code, addresses.values()))
             jobs = state.get_storage(addresses["JobEscrow"], JOB_COUNT_SLOT)
-        except (sqlite3.OperationalError, OSError):  # as on a full disk, which is no damage
+        except sqlite3.OperationalError, OSError:  # as on a full disk, which is no damage
             raise
         except Exception:  # noqa: BLE001  py-evm, its tries and RLP each have errors of their own for wrong bytes
             _log.exception("the chain cannot be read")

@@ -166,7 +166,7 @@ class BlockStore:
         """Return whether the block is present and not corrupt. A corrupt block is quarantined, to be fetched again."""
         try:
             self.get(cid)
-        except (BlockNotFoundError, CorruptBlockError):
+        except BlockNotFoundError, CorruptBlockError:
             return False
         return True
 

@@ -9,12 +9,11 @@ on purpose: a thread that runs Python lets the event loop take turns, which a lo
 
 import math
 import struct
-from typing import TypeAlias, Union
 
 from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError
 from hydra_node.ipfs.ipld.cid import Cid
 
-Node: TypeAlias = Union[bool, int, float, str, bytes, Cid, "list[Node]", "dict[str, Node]", None]
+type Node = bool | int | float | str | bytes | Cid | "list[Node]" | "dict[str, Node]" | None
 """A value that dag-cbor can encode: what JSON can, and also bytes and links to other blocks."""
 
 MAX_VALUES = 1_000_000

@@ -45,4 +45,4 @@ class Spelling(NamedTuple):
 
 def frames_needed(letters: str) -> int:
     """Return the fewest frames in which CTC can write some `letters`. Two equal ones need a blank between them."""
-    return len(letters) + sum(map(str.__eq__, letters, letters[1:]))
+    return len(letters) + sum(map(str.__eq__, letters, letters[1:], strict=False))

@@ -92,7 +92,7 @@ class _Pairs(NamedTuple):
     padding: Tensor
 
     @classmethod
-    def of(cls, is_sound: Tensor, left: int, right: int) -> "_Pairs":
+    def of(cls, is_sound: Tensor, left: int, right: int) -> _Pairs:
         keys = torch.arange(is_sound.shape[1])
         queries = keys[:, None]
         padding = torch.where(is_sound, 0.0, _HIDDEN)[:, None, None]

@@ -78,7 +78,7 @@ class Orthography(NamedTuple):
         for pattern in (_INNER_LENGTH, _POSSIBLE_LENGTH) if self.marks_length else (_INNER_LENGTH,):
             text = pattern.sub(lambda mark: _AS_LENGTH[mark[0]], text)
         visible = "".join(each for each in text if unicodedata.category(each) != "Cf")
-        spaced = "".join(map(_replace_punctuation, f" {visible}", visible, f"{visible[1:]} "))
+        spaced = "".join(map(_replace_punctuation, f" {visible}", visible, f"{visible[1:]} ", strict=False))
         return [word for word in unicodedata.normalize("NFC", spaced).split() if word.strip("'")]
 
     def spell(self, text: str) -> str:

@@ -165,7 +165,7 @@ class Ticket(msgspec.Struct, frozen=True, array_like=True):
     secret: Annotated[bytes, msgspec.Meta(min_length=KEY_SIZE, max_length=KEY_SIZE)]
     plain: bool
 
-    def bind(self, sender: PeerId, receiver: PeerId) -> "Ticket":
+    def bind(self, sender: PeerId, receiver: PeerId) -> Ticket:
         """Return a copy whose secret also depends on both peer IDs, so that it is useless to any third peer."""
         secret = hmac.digest(self.secret, f"{sender} {receiver}".encode(), "sha256")
         return msgspec.structs.replace(self, secret=secret)
@@ -200,7 +200,7 @@ class BulkSender:
         self._writer = connection if ticket.plain else EncryptingWriter(connection, ticket.derive_key(b"payloads"))
 
     @classmethod
-    def dial(cls, host: str, ticket: Ticket, timeout: float, connect_timeout: float = math.inf) -> "BulkSender":
+    def dial(cls, host: str, ticket: Ticket, timeout: float, connect_timeout: float = math.inf) -> BulkSender:
         """Connect to the peer that issued `ticket`, and check that both ends know the ticket's secret.
 
         Args:

@@ -219,7 +219,6 @@ class BlockExchange:
                 yield self._rotated(partners)
         announced: list[PeerId] = []
         with contextlib.suppress(TimeoutError):  # Sybils can prolong a lookup
-            # Not `wait_for`, which before Python 3.12 drops a cancellation that coincides with the result.
             async with asyncio.timeout(LOOKUP_SECONDS):
                 announced = fresh(await self.providers(cid))
         if announced:
@@ -346,7 +345,7 @@ class BlockExchange:
         except asyncio.CancelledError:  # another peer has delivered first
             self._absent[peer] = None
             raise
-        except (OSError, MemoryError):
+        except OSError, MemoryError:
             raise
         except Exception:  # one peer's input must not abort the requests to all others
             log.exception("unexpected failure of a block request to %s", peer)

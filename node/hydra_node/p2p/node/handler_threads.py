@@ -3,12 +3,10 @@
 import asyncio
 import weakref
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from hydra_node.p2p.identity import PeerId
 from hydra_node.system.threads import ShrinkingPool
-
-T = TypeVar("T")
 
 
 class HandlerThreads:
@@ -30,7 +28,7 @@ class HandlerThreads:
         self._share = share
         self._turns: weakref.WeakValueDictionary[str, asyncio.Semaphore] = weakref.WeakValueDictionary()
 
-    async def run(self, peer: PeerId, function: Callable[..., T], *args: Any) -> T:
+    async def run[T](self, peer: PeerId, function: Callable[..., T], *args: Any) -> T:
         """Call `function(*args)` in the pool to serve a request of `peer`, once it is that peer's turn.
 
         Return the result.

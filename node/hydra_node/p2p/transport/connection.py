@@ -157,7 +157,7 @@ class Connection:
 
     def close(self) -> None:
         """Close the connection once its buffered data has been sent."""
-        if not self.closing:  # in Python 3.11.2, a TLS transport that was closed twice can no longer be aborted
+        if not self.closing:
             self._tls.writer.close()
 
     def abort(self, reason: str) -> None:

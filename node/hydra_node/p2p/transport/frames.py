@@ -9,7 +9,7 @@ import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 
@@ -28,7 +28,6 @@ CHUNK = 256 * 1024
 MAX_DATA = 1024 * 1024
 MiB = 1024 * 1024
 
-T = TypeVar("T")
 Buffer = bytes | bytearray | memoryview
 
 
@@ -119,7 +118,7 @@ class Control:
 Event = MessageReceived | Control
 
 
-def decode_body(kind: type[T], data: Buffer) -> T:
+def decode_body[T](kind: type[T], data: Buffer) -> T:
     """Decode and validate msgpack that a peer has sent. Raises MalformedFrameError."""
     try:
         return msgspec.msgpack.decode(data, type=kind)

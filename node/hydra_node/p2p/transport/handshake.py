@@ -21,7 +21,7 @@ import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Annotated, Self, TypeVar
+from typing import Annotated, Self
 
 import msgspec
 from cryptography import x509
@@ -246,9 +246,6 @@ class DuplicateConnectionError(HandshakeFailedError):
     """Both peers dialed simultaneously, and the other connection won the tie-break."""
 
 
-Part = TypeVar("Part", Challenge, Proof, HandshakeResult)
-
-
 def statement(server: bytes, nonce: bytes, incarnation: bytes) -> bytes:
     """Return the bytes that a dialing peer signs in the handshake, which bind its signature to one connection.
 
@@ -313,7 +310,7 @@ def refusal_error(result: HandshakeResult, peer_id: PeerId) -> HandshakeFailedEr
     return kind(f"peer {peer_id} refused the connection: {result.text[:256]}")
 
 
-def write(tls: TlsStream, part: Part) -> None:
+def write[Part: (Challenge, Proof, HandshakeResult)](tls: TlsStream, part: Part) -> None:
     """Send a handshake message, preceded by its length."""
     data = msgspec.msgpack.encode(part)
     if tls.writer.is_closing():
@@ -321,7 +318,7 @@ def write(tls: TlsStream, part: Part) -> None:
     tls.writer.write(len(data).to_bytes(_LENGTH_SIZE) + data)
 
 
-async def read(tls: TlsStream, kind: type[Part]) -> Part:
+async def read[Part: (Challenge, Proof, HandshakeResult)](tls: TlsStream, kind: type[Part]) -> Part:
     """Receive a handshake message. Raises PeerError or OSError."""
     try:
         length = int.from_bytes(await tls.reader.readexactly(_LENGTH_SIZE))

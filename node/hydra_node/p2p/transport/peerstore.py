@@ -6,7 +6,6 @@ from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -22,7 +21,6 @@ MAX_PEERS = 4096
 MAX_ADDRESSES = 8
 SAVE_SECONDS = 30.0
 
-T = TypeVar("T")
 _unsaved: set[Path] = set()  # so that a full disk is reported once, and not at every attempt
 
 
@@ -96,14 +94,14 @@ def parse_addresses(texts: Iterable[str]) -> list[PeerAddress]:
     return found
 
 
-def read_state(path: Path, kind: type[T]) -> T | None:
+def read_state[T](path: Path, kind: type[T]) -> T | None:
     """Read a JSON file that `save_state` has written, as a value of type `kind`.
 
     Return None if it is missing or corrupt.
     """
     try:
         return msgspec.json.decode(path.read_bytes(), type=kind)
-    except (OSError, ValueError, msgspec.DecodeError, RecursionError):
+    except OSError, ValueError, msgspec.DecodeError, RecursionError:
         return None
 
 

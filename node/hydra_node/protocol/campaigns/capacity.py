@@ -221,7 +221,7 @@ def plan_capacity(empty: Capacity, wanted: int, window: int | None, ceilings: Ce
         try:
             capacity.check(window or capacity.window)
             capacity.check_ceilings(ceilings)
-        except (InvalidTermsError, JobTooLargeError):
+        except InvalidTermsError, JobTooLargeError:
             submissions //= 2
         else:
             return capacity

@@ -108,7 +108,7 @@ class CertifiedHead:
         """The wallets of the trainers that validators have expelled for cheating. A later vote slashes them."""
         return frozenset(wallet for restart in self.restarts for wallet in restart.launch.expelled)
 
-    def is_level_with(self, other: "CertifiedHead") -> bool:
+    def is_level_with(self, other: CertifiedHead) -> bool:
         """Return whether `other` records the same progress: the same restarts and the same number of certified steps.
 
         The two may still differ in which trainers have a place in the job.

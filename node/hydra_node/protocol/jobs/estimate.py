@@ -60,7 +60,7 @@ class ResourceEstimate(NamedTuple):
     upload_bytes: int
     disk_bytes: int
 
-    def no_faster_than(self, seconds: int) -> "ResourceEstimate":
+    def no_faster_than(self, seconds: int) -> ResourceEstimate:
         """Return a copy of the estimate in which both durations are raised to at least `seconds`."""
         return self._replace(
             lan_seconds=max(self.lan_seconds, seconds), slow_link_seconds=max(self.slow_link_seconds, seconds)

@@ -177,7 +177,7 @@ class _Enrolling:
     wasted_offers: Counter[str] = field(default_factory=Counter)
     joined_at: dict[str, int] = field(default_factory=dict)
 
-    def copy(self) -> "_Enrolling":
+    def copy(self) -> _Enrolling:
         tables = (self.peers.copy(), self.seated_in.copy(), self.unseated_at.copy(), self.offers.copy())
         return _Enrolling(self.enrollment, self.launch, *tables, self.wasted_offers.copy(), self.joined_at.copy())
 

@@ -8,7 +8,7 @@ import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Annotated, Any, Self, TypeVar
+from typing import Annotated, Any, Self
 
 import msgspec
 
@@ -34,8 +34,6 @@ MAX_STEP_BYTES = 256 << 10
 
 The limit leaves room for the signatures and votes of the largest possible number of trainers.
 """
-
-T = TypeVar("T")
 
 
 class InvalidStepError(HydraError):
@@ -128,7 +126,7 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
         raise InvalidStepError(f"step {record.step} lacks the signature of a shard's owner")
 
 
-def decode_canonical(data: bytes | memoryview, kind: type[T]) -> T:
+def decode_canonical[T](data: bytes | memoryview, kind: type[T]) -> T:
     """Decode untrusted MessagePack as the type `kind`, and accept only the one canonical encoding of the value.
 
     All validators must agree on whether a file is valid. A decoder skips unknown fields, but fails if they are nested

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.errors import RpcUnavailableError
@@ -31,7 +30,6 @@ from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
-T = TypeVar("T")
 PULL_TIMEOUT = 3600.0
 _FILE_WRITERS = {".parquet": exporting.export_parquet, ".csv": exporting.export_csv}
 
@@ -132,7 +130,7 @@ def export(session: Session, dataset: str, path: Path) -> int:
     return count
 
 
-def run_with_peers(session: Session, work: Callable[[IpfsClient], T], client: ChainClient | None = None) -> T:
+def run_with_peers[T](session: Session, work: Callable[[IpfsClient], T], client: ChainClient | None = None) -> T:
     """Start or share the wallet's peer-to-peer node, and return `work(ipfs)`, which runs in a thread.
 
     The IPFS client fetches missing blocks from peers. With a chain `client`, peers are also found through the chain.

@@ -25,7 +25,7 @@ async def try_fetch_spec(client: ChainClient, ipfs: IpfsClient, number: int) -> 
     try:
         async with asyncio.timeout(FETCH_TIMEOUT):
             spec, _terms = await asyncio.to_thread(load_spec, client, ipfs, number)
-    except (HydraError, TimeoutError):
+    except HydraError, TimeoutError:
         return None
     return spec
 
@@ -35,7 +35,7 @@ async def try_fetch_policy(client: ChainClient, host: Host, number: int) -> Camp
     try:
         async with asyncio.timeout(FETCH_TIMEOUT):
             return await fetch_policy(client, host, number)
-    except (HydraError, TimeoutError):
+    except HydraError, TimeoutError:
         return None
 
 

@@ -30,7 +30,7 @@ def appeal_round(session: Session, number: int, round_number: int) -> None:
     session.report(TokensMoved(text, Topic.APPEALED, fee, job=number, round=round_number))
 
 
-async def recovery_for(client: ChainClient, host: "Host", job_id: int, report: Listener) -> Recovery:
+async def recovery_for(client: ChainClient, host: Host, job_id: int, report: Listener) -> Recovery:
     """Return the retry policy with which a long-running command follows job `job_id` through outages.
 
     If the job is still running, a download that no peer can serve is retried indefinitely. If the job has already

@@ -101,7 +101,7 @@ class JoinLink:
             return cls(deployment, tuple(str(PeerAddress.parse(each)) for each in peers))
         except release.OtherReleaseError:
             raise
-        except (ValueError, msgspec.DecodeError, RecursionError, HydraError):
+        except ValueError, msgspec.DecodeError, RecursionError, HydraError:
             raise _incomplete() from None
 
 
@@ -141,7 +141,7 @@ class InvitationLink:
             for address in addresses:
                 host, port = hosted_url.split_address(address)
                 PeerAddress.parse(str(PeerAddress(host, port, peer_id_of(link.host_key))))
-        except (ValueError, HydraError):
+        except ValueError, HydraError:
             raise _incomplete() from None
         return link
 

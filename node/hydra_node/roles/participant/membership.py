@@ -60,7 +60,7 @@ def choose_name(given: str) -> str:
         return given
     try:
         user = getpass.getuser()
-    except (KeyError, OSError):  # as in a container whose user has no entry
+    except KeyError, OSError:  # as in a container whose user has no entry
         user = ""
     return user if is_valid_name(user) else "member"
 

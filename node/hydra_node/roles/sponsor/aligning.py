@@ -73,7 +73,7 @@ def find_words(recognizer: Recognizer, sound: np.ndarray, segment: Segment) -> l
     starts, ends = (segment.start + times[np.rint(frames).astype(int).clip(0, len(times) - 1)]).T
     middles = np.r_[segment.start, (ends[:-1] + starts[1:]) / 2, segment.end]
     starts, ends = np.maximum(starts - _MARGIN_SECONDS, middles[:-1]), np.minimum(ends + _MARGIN_SECONDS, middles[1:])
-    return list(map(Segment, starts.tolist(), ends.tolist(), written))
+    return list(map(Segment, starts.tolist(), ends.tolist(), written, strict=True))
 
 
 def _listen(recognizer: Recognizer, sound: np.ndarray) -> tuple[np.ndarray, np.ndarray]:

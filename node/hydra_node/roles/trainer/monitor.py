@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -20,8 +19,6 @@ from hydra_node.session.recovery import Recovery
 TICK_SECONDS = 1.0  # between looks at what no poll reports, such as the battery
 RETRY_SECONDS = 20.0  # after a job or its result has failed to load
 CHAIN_OUTAGES = (RpcUnavailableError, RpcError)
-
-T = TypeVar("T")
 
 
 class JobMonitor:
@@ -84,7 +81,7 @@ class JobMonitor:
         """Wait until the job has ended on the chain. If no validator sends the transactions that are due, send them."""
         await self.retry(lambda: lifecycle.wait_for(self.client, self.job_id, lambda job: job.ended_at, "its end"))
 
-    async def retry(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def retry[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Await `call`, and repeat it after failures that can pass, such as an unreachable chain or a full disk."""
         return await self.recovery.run(call)
 

@@ -53,7 +53,7 @@ class DeviceAccess(StrEnum):
     """The sandbox may also use the GPU's device files, and start processes, which are confined like itself."""
 
     @classmethod
-    def of(cls, device: str) -> "DeviceAccess":
+    def of(cls, device: str) -> DeviceAccess:
         """Return the access that a sandbox needs in order to compute on a device such as "cpu" or "opencl:0"."""
         return cls.OPENCL if device.startswith("opencl") else cls.CPU
 

@@ -75,7 +75,7 @@ def _restrict(abi: int, rules: Rules) -> None:
     for path, access in rules:
         try:
             opened = os.open(path, os.O_PATH)
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except FileNotFoundError, NotADirectoryError, PermissionError:
             continue  # the rules name the paths of many distributions
         allowed = access & handled
         if not stat.S_ISDIR(os.fstat(opened).st_mode):

@@ -23,7 +23,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from enum import Enum, auto
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 
 import msgspec
 import psutil
@@ -45,7 +45,6 @@ MAX_IDLE_BYTES = 1 << 30  # of all idle children together
 MAX_IDLE_SECONDS = 60.0
 _LAST_WORDS_SECONDS = 1.0  # where a child is not confined, a process that it has started may keep its output open
 
-T = TypeVar("T")
 _log = logging.getLogger(__name__)
 
 
@@ -151,10 +150,10 @@ class SandboxProcess:
         """Return the resident memory of the process, in bytes."""
         try:
             return psutil.Process(self.process.pid).memory_info().rss
-        except (psutil.NoSuchProcess, psutil.AccessDenied):  # the latter while it exits
+        except psutil.NoSuchProcess, psutil.AccessDenied:  # the latter while it exits
             return 0
 
-    def ask(self, call: partial[T], limits: CallLimits) -> T | wire.Raised:
+    def ask[T](self, call: partial[T], limits: CallLimits) -> T | wire.Raised:
         """Call a function in the sandbox process, and wait for its result or the HydraError that it raised.
 
         The error is returned as a `wire.Raised`. See `Sandbox.call` for the arguments.
@@ -241,10 +240,10 @@ class SandboxProcess:
     def _user_seconds(self) -> float:
         try:
             return psutil.Process(self.process.pid).cpu_times().user
-        except (psutil.NoSuchProcess, psutil.AccessDenied):
+        except psutil.NoSuchProcess, psutil.AccessDenied:
             return 0.0
 
-    def _exchange(self, call: partial[T], limits: CallLimits) -> T | wire.Raised:
+    def _exchange[T](self, call: partial[T], limits: CallLimits) -> T | wire.Raised:
         assert self.process.stdin is not None and self.process.stdout is not None
         name = f"{call.func.__module__}:{call.func.__qualname__}"
         bound = inspect.signature(call.func).bind(*call.args, **call.keywords)
@@ -259,7 +258,7 @@ class SandboxProcess:
             if isinstance(outcome, wire.Returned):
                 result: T = wire.decode(outcome.value, wire.annotations_of(call.func)["return"], returned)
                 return result
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise SandboxFailedError(f"its process ended with status {self.process.wait()}") from None
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise SandboxFailedError(f"its process sent a malformed reply ({error})") from error
@@ -310,7 +309,7 @@ class Sandbox:
         self._child: SandboxProcess | None = None
         self._turn = asyncio.Lock()
 
-    async def call(self, call: partial[T], limits: CallLimits) -> T:
+    async def call[T](self, call: partial[T], limits: CallLimits) -> T:
         """Run a function in the child and return its result. Canceling a call that has started kills the child.
 
         Args:
@@ -366,7 +365,7 @@ def start_in_advance(grant: SandboxGrant, *modules: str) -> None:
         _keep_idle(SandboxProcess.start(grant, *modules))
 
 
-def call_once(call: partial[T], limits: CallLimits, grant: SandboxGrant = EMPTY_GRANT) -> T:
+def call_once[T](call: partial[T], limits: CallLimits, grant: SandboxGrant = EMPTY_GRANT) -> T:
     """Call a function in a sandbox process, block until it returns its result, and kill the process.
 
     This is `Sandbox.call` for code without an event loop, with the same arguments and errors.
@@ -418,7 +417,7 @@ def _take_idle(child: SandboxProcess) -> bool:
     return timer is not None
 
 
-def _obtain_child(grant: SandboxGrant, call: partial[T]) -> SandboxProcess:
+def _obtain_child[T](grant: SandboxGrant, call: partial[T]) -> SandboxProcess:
     setup = _Setup.of(grant)
     for child in reversed(list(_idle)):
         if child.setup != setup or not _take_idle(child):

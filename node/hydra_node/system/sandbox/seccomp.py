@@ -60,7 +60,7 @@ def is_available() -> bool:
     """Return whether libseccomp is installed, and the kernel can filter the calls of all threads."""
     try:
         return bool(ctypes.CDLL(LIBRARY).seccomp_api_get() > 1)
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return False
 
 

@@ -23,7 +23,7 @@ uint32 = st.integers(0, 2**32 - 1)
 def round_trip(contract: str, function: str, args: list[Any]) -> list[Any]:
     abi = load(contract).function(function)
     values = offline_web3().codec.decode(get_abi_input_types(abi), encode_call(contract, function, args)[4:])
-    return list(map(from_abi, abi["inputs"], values))
+    return list(map(from_abi, abi["inputs"], values, strict=True))
 
 
 def token_returning(data: bytes) -> HydraToken:

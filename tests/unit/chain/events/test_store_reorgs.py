@@ -1,7 +1,5 @@
 """The event store against simulated chains that grow, reorg, roll back and lag."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Endpoint selection, without sockets or a real clock."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Nonce allocation when the node and the outbox disagree."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any

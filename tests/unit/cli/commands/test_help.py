@@ -1,7 +1,5 @@
 """Every command has a valid example, and help for all its parameters."""
 
-from __future__ import annotations
-
 import gc
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Resume hints and deadlines in command output."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

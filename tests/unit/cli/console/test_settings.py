@@ -1,7 +1,5 @@
 """The configuration file: precedence and validation."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

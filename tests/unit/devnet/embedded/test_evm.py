@@ -1,7 +1,5 @@
 """The embedded chain in memory: blocks, times, state, calls."""
 
-from __future__ import annotations
-
 import gc
 from pathlib import Path
 from typing import Any

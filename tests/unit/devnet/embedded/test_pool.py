@@ -1,7 +1,5 @@
 """The pool decides which transactions run, and in which order."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Block production and timestamps of the embedded chain, with a manual clock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import asynccontextmanager

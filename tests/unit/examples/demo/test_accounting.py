@@ -1,7 +1,5 @@
 """The demo's token accounting, derived from events."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from examples.demo import accounting

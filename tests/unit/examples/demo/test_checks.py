@@ -1,7 +1,5 @@
 """Each of the demo's checks can fail, including when its report section is missing, and its summary says so."""
 
-from __future__ import annotations
-
 import copy
 from dataclasses import asdict
 from pathlib import Path

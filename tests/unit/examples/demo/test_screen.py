@@ -1,7 +1,5 @@
 """The demo's terminal output."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The demo empties its own folder only, and two demos never share one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Validation of campaign policies, submissions and scoring reports."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from unittest.mock import MagicMock

@@ -1,7 +1,5 @@
 """Only a final result names a job's model."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import MagicMock
 

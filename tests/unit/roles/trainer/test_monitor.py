@@ -1,7 +1,5 @@
 """A trainer keeps waiting for its reward through an RPC outage."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from pathlib import Path

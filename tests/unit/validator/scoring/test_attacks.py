@@ -1,7 +1,5 @@
 """What does not pay: splitting, copying, noise, blends, noisy copies, and asking the rule itself for advice."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

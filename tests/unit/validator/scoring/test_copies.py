@@ -1,7 +1,5 @@
 """Copies that were changed on purpose belong to whoever had the original first."""
 
-from __future__ import annotations
-
 from string import ascii_lowercase
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Validators on different machines reach the same bytes."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """What the scoring rule promises on real data, over several splits and without per-split settings."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Hostile submissions get a named reason, never a crash, and never harm the others."""
 
-from __future__ import annotations
-
 import functools
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Wrong labels are found on several data sets with one setting."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from sklearn.datasets import load_breast_cancer, load_digits, load_wine

@@ -1,7 +1,5 @@
 """Any payload gets a score or a fault that other validators can reproduce, and none delays another."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import io

@@ -1,7 +1,5 @@
 """A backdoor needs wrong labels on marked items, and these are found."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

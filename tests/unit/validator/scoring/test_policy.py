@@ -1,7 +1,5 @@
 """What a sponsor asks for in the policy decides what contributors earn."""
 
-from __future__ import annotations
-
 import pytest
 
 from hydra_node.protocol.campaigns.policy import CampaignPolicy

@@ -1,7 +1,5 @@
 """The report of a scoring round leads to its root and total, and to no other."""
 
-from __future__ import annotations
-
 import copy
 from dataclasses import replace
 from typing import Any

@@ -32,7 +32,7 @@ def whistle(random: np.random.Generator) -> Clip:
 
 
 def invited(number: int, clips: list[Clip]) -> RevealedSubmission:
-    found = voices.to_items(list(map(voices.Utterance, clips, SENTENCES)))
+    found = voices.to_items(list(map(voices.Utterance, clips, SENTENCES, strict=False)))
     return RevealedSubmission(number, str(number), found, standing=Standing.INVITED)
 
 

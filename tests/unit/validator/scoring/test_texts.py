@@ -1,7 +1,5 @@
 """Texts: near copies and noise are found, honest ones accepted."""
 
-from __future__ import annotations
-
 import csv
 import gzip
 import time

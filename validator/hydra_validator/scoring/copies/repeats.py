@@ -117,7 +117,7 @@ class Repeats:
         """
         own = dict(zip(keys_of(new), new.labels.tolist(), strict=True))
         earlier = [self.labels.get(key) or Counter([own[key]]) for key in keys_of(repeats)]
-        flagged = np.array(list(map(_dissents, repeats.labels.tolist(), earlier)), np.bool_)
+        flagged = np.array(list(map(_dissents, repeats.labels.tolist(), earlier, strict=False)), np.bool_)
         return flagged & select_junk(flagged.astype(np.int64), flagged, self.dissent_rate, junk_rate=1.0)
 
     def add(self, kept: Rows) -> None:

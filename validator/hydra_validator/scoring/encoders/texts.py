@@ -102,7 +102,7 @@ class TextEncoder:
         embed = model.embed if model else hash_characters
         return np.hstack([embed(texts) for texts in zip(*parts, strict=True)])
 
-    def _read(self, model: "LanguageModel", texts: Sequence[str]) -> Values:
+    def _read(self, model: LanguageModel, texts: Sequence[str]) -> Values:
         """Read some words of each text forward and backward.
 
         Returns:
@@ -116,7 +116,7 @@ class TextEncoder:
         unknown = [sum(len(tokens) > 1 for tokens in words) for words in windows]
         return np.array([gains, [len(words) for words in windows], unknown], np.float64).T
 
-    def _choose_words(self, model: "LanguageModel", text: str) -> list[list[int]]:
+    def _choose_words(self, model: LanguageModel, text: str) -> list[list[int]]:
         """Return the tokens of consecutive words. Numbers, links and handles say nothing about word order."""
         words = [word for word in text.split() if word.isalpha()]
         if 2 * len(words) < len(_LETTERS.findall(text)):

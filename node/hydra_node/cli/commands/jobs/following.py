@@ -60,7 +60,7 @@ def show(number: NumberArgument, client: Client, output: Output) -> None:
         _print_campaign(client.session, output, status)
 
 
-def _handle(client: Client, number: int) -> "Job | Campaign":
+def _handle(client: Client, number: int) -> Job | Campaign:
     if client.has_collection(number) or kind_of(client.session.reader, number) == Kind.CAMPAIGN:
         return client.campaign(number)
     return client.job(number)

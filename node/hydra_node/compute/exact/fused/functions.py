@@ -10,7 +10,7 @@ import abc
 import math
 import operator
 from collections.abc import Callable, Sequence
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, Literal, Self
 
 import numpy as np
 
@@ -141,27 +141,24 @@ class Expression(abc.ABC):
         return self._binary(">=", self._like(other))
 
 
-E = TypeVar("E", bound=Expression)
-
-
-def maximum(left: E, right: E | float) -> E:
+def maximum[E: Expression](left: E, right: E | float) -> E:
     """Emit code for the larger of two values: NaN if either is NaN, exactly like `reference.maximum`."""
     is_larger = left > right
     return (is_larger | left.is_nan() if left.is_float else is_larger).select(left, right)
 
 
-def minimum(left: E, right: E | float) -> E:
+def minimum[E: Expression](left: E, right: E | float) -> E:
     """Emit code for the smaller of two values: NaN if either is NaN, exactly like `reference.minimum`."""
     is_smaller = left < right
     return (is_smaller | left.is_nan() if left.is_float else is_smaller).select(left, right)
 
 
-def _clamp(values: E, low: float, high: float) -> E:
+def _clamp[E: Expression](values: E, low: float, high: float) -> E:
     raised = (values < low).select(low, values)
     return (raised > high).select(high, raised)
 
 
-def _divide(left: E, right: E) -> E:
+def _divide[E: Expression](left: E, right: E) -> E:
     if left.is_float:
         return left / right
     is_zero = right.equals(0)
@@ -169,19 +166,19 @@ def _divide(left: E, right: E) -> E:
     return is_zero.select(0, left.floor_divide(is_zero.select(1, right)))
 
 
-def _to_int(values: E) -> E:
+def _to_int[E: Expression](values: E) -> E:
     numbers = values.is_nan().select(0.0, values)
     return _clamp(numbers, -float(2**31), c.MAX_INT_AS_FLOAT).truncate()
 
 
-def _polynomial(values: E, coefficients: Sequence[float]) -> E:
+def _polynomial[E: Expression](values: E, coefficients: Sequence[float]) -> E:
     result = values.constant(coefficients[0])
     for coefficient in coefficients[1:]:
         result = result * values + coefficient
     return result
 
 
-def _exp(values: E) -> E:
+def _exp[E: Expression](values: E) -> E:
     clamped = _clamp(values, c.EXP_MIN, c.EXP_MAX)
     shifted = clamped * c.LOG2_E + _ROUNDER
     exponent = shifted - _ROUNDER
@@ -192,7 +189,7 @@ def _exp(values: E) -> E:
     return (values > c.EXP_MAX).select(math.inf, result)
 
 
-def _log(values: E) -> E:
+def _log[E: Expression](values: E) -> E:
     subnormal = values < c.MIN_NORMAL
     normal = subnormal.select(values * float(1 << c.SUBNORMAL_SHIFT), values)
     bits = normal.as_int() - c.SQRT_HALF_BITS
@@ -205,7 +202,7 @@ def _log(values: E) -> E:
     return (values >= 0).select(result, math.nan)
 
 
-def _sine(values: E, phase: float) -> E:
+def _sine[E: Expression](values: E, phase: float) -> E:
     half_turns = (values * c.INVERSE_PI + phase).apply("rint")
     multiple = half_turns - phase
     angle = values - multiple * c.PI[0] - multiple * c.PI[1] - multiple * c.PI[2]
@@ -254,7 +251,7 @@ def operand_types(opcode: int) -> tuple[DType, ...]:
     return next(dtypes for dtypes in ELEMENTWISE[name] if dtypes[-1] is last)
 
 
-def evaluate(opcode: int, operands: Sequence[E]) -> E:
+def evaluate[E: Expression](opcode: int, operands: Sequence[E]) -> E:
     """Emit the code of the elementwise operation with this `opcode`, applied to `operands`, and return its result."""
     if opcode == CANONICALIZE:
         return operands[0].is_nan().select(c.NAN_BITS, operands[0].as_int())
@@ -263,12 +260,12 @@ def evaluate(opcode: int, operands: Sequence[E]) -> E:
     return result
 
 
-def from_bfloat16(codes: E) -> E:
+def from_bfloat16[E: Expression](codes: E) -> E:
     """Emit code that converts bfloat16 numbers, given as integers with their 16 bits, to float32."""
     return (codes << 16).as_float()
 
 
-def from_float16(codes: E) -> E:
+def from_float16[E: Expression](codes: E) -> E:
     """Emit code that converts float16 numbers, given as integers with their 16 bits, to float32.
 
     It uses integer operations, because not every processor has an instruction for the conversion.
@@ -280,7 +277,7 @@ def from_float16(codes: E) -> E:
     return (bits | ((codes & 0x8000) << 16)).as_float()
 
 
-def scale_of(peak_bits: E) -> E:
+def scale_of[E: Expression](peak_bits: E) -> E:
     """Emit code for the scale that turns a quantized row of a matrix block back into floats: its peak / LEVELS.
 
     `peak_bits` holds the bits of the row's largest magnitude. The scale is NaN if that magnitude is not finite.
@@ -288,7 +285,7 @@ def scale_of(peak_bits: E) -> E:
     return (peak_bits < _INFINITY_BITS).select(peak_bits.as_float() / c.LEVELS, math.nan)
 
 
-def gain_of(peak_bits: E) -> E:
+def gain_of[E: Expression](peak_bits: E) -> E:
     """Emit code for the factor by which a row of a matrix block is multiplied before it is rounded to 12-bit integers.
 
     `peak_bits` holds the bits of the row's largest magnitude, which the factor takes to LEVELS.
@@ -297,7 +294,7 @@ def gain_of(peak_bits: E) -> E:
     return peak.constant(c.LEVELS) / peak
 
 
-def quantize_pair(even: E, odd: E, gain: E) -> E:
+def quantize_pair[E: Expression](even: E, odd: E, gain: E) -> E:
     """Emit code that multiplies two matrix elements by `gain`, rounds them, and packs them as two int16 in an int32.
 
     The integers are arbitrary in a row that is not finite, whose scale of NaN then decides the result.

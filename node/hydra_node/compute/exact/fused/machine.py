@@ -8,7 +8,7 @@ cannot change a bit. Nothing here checks bounds: the planner derives all address
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import numba
 from blake3 import blake3
@@ -42,20 +42,19 @@ from hydra_node.compute.exact.fused.simd import (
 )
 
 Words = NDArray[Any]
-_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 _SPINS = 2000  # a few microseconds, after which a waiting thread lets others have its core
 
 
-def _compiled(function: _Function) -> _Function:
+def _compiled[Function: Callable[..., Any]](function: Function) -> Function:
     """Compile a function that only other compiled functions call, and that allocates nothing."""
     options = {"error_model": "numpy", "_nrt": False, "no_cpython_wrapper": True, "no_cfunc_wrapper": True}
-    return cast(_Function, numba.njit(**options)(function))
+    return cast(Function, numba.njit(**options)(function))
 
 
-def _inlined(function: _Function) -> _Function:
+def _inlined[Function: Callable[..., Any]](function: Function) -> Function:
     """Compile a function only as a part of its caller. Otherwise, all that it calls would be optimized once more."""
-    return cast(_Function, numba.njit(inline="always")(function))
+    return cast(Function, numba.njit(inline="always")(function))
 
 
 @_compiled

@@ -5,8 +5,6 @@ them emits one LLVM instruction. No fast-math flag is set, so LLVM neither reord
 operations. LLVM splits a vector of 16 lanes into whatever the processor has.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import sys

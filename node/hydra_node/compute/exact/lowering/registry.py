@@ -1,10 +1,9 @@
 """The tables that map the name of each supported ATen operator to the function that expresses it as graph nodes."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 Lowering = Callable[..., Any]
-_Function = TypeVar("_Function", bound=Lowering)
 
 OPERATORS: dict[str, Lowering] = {}
 """The functions that translate torch operators into graph nodes, by ATen name, except for `VIEWS` and `FACTORIES`."""
@@ -21,13 +20,13 @@ Before the operator's own arguments, each function receives the graph's `Builder
 """
 
 
-def lowers(*names: str, table: dict[str, Lowering] = OPERATORS) -> Callable[[_Function], _Function]:
+def lowers[Function: Lowering](*names: str, table: dict[str, Lowering] = OPERATORS) -> Callable[[Function], Function]:
     """Return a decorator that registers a function as the translation of the named ATen operators into graph nodes.
 
     The function serves all overloads of those operators, and is entered into `table`.
     """
 
-    def register(function: _Function) -> _Function:
+    def register(function: Function) -> Function:
         table.update(dict.fromkeys(names, function))
         return function
 

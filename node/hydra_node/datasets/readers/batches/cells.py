@@ -146,7 +146,7 @@ class ColumnCells:
             return ((index, distinct[index]) for index in indices if distinct[index] is not ABSENT)
         return zip(indices, distinct.filter(among).to_pylist() if indices else (), strict=True)
 
-    def replace(self, function: Callable[[Any], Any], among: Mask | None = None) -> "ColumnCells":
+    def replace(self, function: Callable[[Any], Any], among: Mask | None = None) -> ColumnCells:
         """Return the cells with `function` applied to those values that `among` selects, or to all.
 
         Raises:
@@ -167,7 +167,7 @@ class ColumnCells:
         """Return the cell of each row."""
         return self._cells if isinstance(self._cells, list) else list(self._cells.to_pylist())
 
-    def take(self, rows: NDArray[np.intp]) -> "ColumnCells":
+    def take(self, rows: NDArray[np.intp]) -> ColumnCells:
         """Return the cells of some rows."""
         if isinstance(self._cells, list):
             return ColumnCells([self._cells[row] for row in rows.tolist()])

@@ -42,7 +42,7 @@ class RowBatch:
         self._describe = describe
 
     @classmethod
-    def of_arrays(cls, names: Sequence[str], arrays: Sequence[Any], prefix: str, numbers: range) -> "RowBatch":
+    def of_arrays(cls, names: Sequence[str], arrays: Sequence[Any], prefix: str, numbers: range) -> RowBatch:
         """Return a batch of Arrow arrays. The location of a row is `prefix` followed by one of the `numbers`."""
         columns = dict(zip(names, map(ColumnCells, arrays), strict=True))
         return cls(columns, np.arange(numbers.start, numbers.stop), lambda number: f"{prefix}{number}")
@@ -74,7 +74,7 @@ class RowBatch:
             pairs = zip(self.columns, cells, strict=True)
             yield self._describe(number), {name: cell for name, cell in pairs if cell is not ABSENT}
 
-    def take(self, rows: NDArray[np.intp]) -> "RowBatch":
+    def take(self, rows: NDArray[np.intp]) -> RowBatch:
         """Return a batch of some of the rows, given in ascending order."""
         if len(rows) == len(self):
             return self
@@ -85,7 +85,7 @@ class RowBatch:
         """Yield the rows in batches of at most `size`."""
         return (self.take(np.arange(start, min(start + size, len(self)))) for start in range(0, len(self), size))
 
-    def replace(self, columns: Mapping[str, ColumnCells]) -> "RowBatch":
+    def replace(self, columns: Mapping[str, ColumnCells]) -> RowBatch:
         """Return the batch with other cells in some of its columns."""
         if all(cells is self.columns[name] for name, cells in columns.items()):
             return self

@@ -28,7 +28,7 @@ _SINGLE_SPACED = r"^[!-~]+( [!-~]+)*$"
 class ParsedTexts(NamedTuple):
     """What `values.parse` returns for each of some texts: its normalized form, and its number or else NaN."""
 
-    names: "TextArray"
+    names: TextArray
     numbers: NDArray[np.float64]
 
 

@@ -83,7 +83,7 @@ class LineBlock(NamedTuple):
         everywhere = np.ones(len(texts), np.bool_)
         found = texts.contains(first_cell, everywhere) if first_cell else texts.is_blank(everywhere)
         rows = zip(*(column.filter(found).to_pylist() for column in self.columns), strict=True) if found.any() else ()
-        return map(Row, (self.numbers.start + np.flatnonzero(found)).tolist(), rows)
+        return map(Row, (self.numbers.start + np.flatnonzero(found)).tolist(), rows, strict=False)
 
 
 def read_rows(file: File) -> Generator[Row | LineBlock]:

@@ -68,7 +68,7 @@ def open_table(
     *,
     publishes: bool = False,
     pseudonyms: Pseudonyms | None = None,
-) -> Iterator["Table"]:
+) -> Iterator[Table]:
     """Open a file, folder or archive, scan all its rows once, and yield a `Table` from which to read them typed.
 
     Args:

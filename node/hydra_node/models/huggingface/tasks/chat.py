@@ -53,7 +53,7 @@ class Conversation:
         """Return the token IDs of the formatted conversation. `options` are passed to `apply_chat_template`."""
         return list(self._apply(return_dict=False, **options))
 
-    def first(self, count: int) -> "Conversation":
+    def first(self, count: int) -> Conversation:
         """Return the conversation of the first `count` messages."""
         return replace(self, messages=self.messages[:count])
 

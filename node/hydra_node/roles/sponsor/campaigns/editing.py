@@ -142,7 +142,7 @@ def _find_faults(collection: Collection, texts: Sequence[str], replaced: int | N
             return finding
         return f"take a slow reader more than {seconds:g} s" if seconds and is_too_long(text, seconds) else ""
 
-    return list(map(fault, texts, findings))
+    return list(map(fault, texts, findings, strict=True))
 
 
 def _corrected(state: CollectionState, upload: Upload, index: int, column: str, text: str) -> Decided | None:

@@ -20,7 +20,7 @@ class Assurance(Enum):
     NONE = "none"
 
     @classmethod
-    def of(cls, *, is_fully_replayed: bool, names_trainers: bool, is_hosted: bool) -> "Assurance":
+    def of(cls, *, is_fully_replayed: bool, names_trainers: bool, is_hosted: bool) -> Assurance:
         """Return a job's strongest assurance, given whether every step is recomputed and who chooses trainers."""
         if is_fully_replayed:
             return cls.REPLAYED

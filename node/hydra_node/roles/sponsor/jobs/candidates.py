@@ -220,7 +220,7 @@ class ExportCandidates:
         """The temporary folder with the model to export, which is the trained one unless the baseline wins."""
         return self.baseline_folder if self.exports_baseline else self.trained_folder
 
-    def contenders(self, *, with_alternative: bool) -> list["Contender"]:
+    def contenders(self, *, with_alternative: bool) -> list[Contender]:
         """Return the models to score on a test set. The last is the one that the job exports.
 
         With `with_alternative`, the candidate that was not chosen comes first, provided that the two have been
@@ -246,7 +246,7 @@ class ExportCandidates:
         """Whether the model is compared with one that writes nothing, which need not be built or run."""
         return bool(self._speech and self._speech.starts_mute() and not self._free_model)
 
-    def contender(self, name: str, folder: Path) -> "Contender":
+    def contender(self, name: str, folder: Path) -> Contender:
         """Describe the exported model in `folder` for scoring on a test set, under the display name `name`.
 
         The result names the dataset rows that the model has learned from, so that test rows among them are reported.
@@ -300,7 +300,7 @@ class ExportCandidates:
     def _setting(self) -> tuple[str, str]:
         return self._validation.written_digest, self._free_model
 
-    def _run_trained(self, rows: "HeldOutRows", examples: int) -> tuple[Decoding | None, list[Prediction]]:
+    def _run_trained(self, rows: HeldOutRows, examples: int) -> tuple[Decoding | None, list[Prediction]]:
         """Return the trained model's answers for the held-out rows, with the best use of its n-grams if it has any."""
         if not (self._speech and self._speech.uses_ngrams):
             return None, rows.predict(self._network_folder, "the trained model", examples)

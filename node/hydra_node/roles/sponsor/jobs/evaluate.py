@@ -112,7 +112,7 @@ def _held_out_rows(
 async def _evaluate(
     session: Session,
     ipfs: IpfsClient,
-    models: Sequence["ExportCandidates | KeptModel | Path"],
+    models: Sequence[ExportCandidates | KeptModel | Path],
     holdout: Holdout,
     report: Listener,
 ) -> list[Outcome]:

@@ -6,7 +6,6 @@ No node serves these files to peers.
 import hashlib
 import logging
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -14,7 +13,6 @@ from hydra_node.errors import HydraError
 from hydra_node.evaluation.results import Assessment, Outcome, Validation
 from hydra_node.system import filesystem
 
-T = TypeVar("T")
 _log = logging.getLogger(__name__)
 
 
@@ -70,7 +68,7 @@ def save_record(file: Path, record: object) -> None:
     filesystem.write_private(file, msgspec.json.encode(record))
 
 
-def load_record(file: Path, kind: type[T]) -> T | None:
+def load_record[T](file: Path, kind: type[T]) -> T | None:
     """Read a JSON file from `save_record` as a value of type `kind`. Return None if it is missing or damaged."""
     try:
         return msgspec.json.decode(filesystem.read_shared(file), type=kind)

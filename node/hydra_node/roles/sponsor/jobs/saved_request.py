@@ -6,7 +6,7 @@ A job's spec is not enough for that, since it lacks such choices as the named tr
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -16,7 +16,6 @@ from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system.options import options_of
 
-T = TypeVar("T")
 _FILE = "request.json"
 _ABOUT_THE_DATA = ("data", "columns", "license_name", "test", "group_by")
 
@@ -42,7 +41,7 @@ def load_request(run: RunFolder, data: str) -> JobRequest | None:
     return None if saved is None else _build(JobRequest, saved | {"data": data})
 
 
-def _build(kind: type[T], saved: Mapping[str, Any]) -> T:
+def _build[T](kind: type[T], saved: Mapping[str, Any]) -> T:
     """Create an `Options` object from JSON values. Those of options that this release lacks are left out."""
     options = (each for each in options_of(kind).values() if each.name in saved)
     return kind(**{o.name: _build(o.kind, saved[o.name]) if o.is_section else saved[o.name] for o in options})

@@ -105,7 +105,7 @@ async def find_model(
     try:
         last = await pin_model(client, ipfs, job_id)
         published = (certified_head_of(client.history, job_id).step, last)
-    except (NoModelError, settlements.ResultUnavailableError):
+    except NoModelError, settlements.ResultUnavailableError:
         if not folder.checkpoints.steps():
             raise
         published = None

@@ -20,7 +20,7 @@ from typing import Any, Literal, NamedTuple
 
 from hydra_node.allreduce.options import CodecName
 from hydra_node.compute.spec import EngineSpec, MuonSpec, vector_format
-from hydra_node.models.hyperparameters import MAX_DEFAULT_BATCH, Defaults, Spec, apply_overrides, optimizer_fields
+from hydra_node.models.hyperparameters import MAX_DEFAULT_BATCH, Defaults, apply_overrides, optimizer_fields
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import cost_with_caches
 from hydra_node.protocol.jobs import estimate
@@ -85,11 +85,13 @@ class Crowd(NamedTuple):
     smallest_share: float = 1.0
     uplink: float = 0.0
 
-    def with_caches(self, frozen_share: float, passes: float) -> "Crowd":
+    def with_caches(self, frozen_share: float, passes: float) -> Crowd:
         """Return these trainers at their mean speed over some `passes`. See `cost_with_caches` for the arguments."""
         return self._replace(samples_per_s=self.samples_per_s / cost_with_caches(frozen_share, passes, self.size))
 
-    def plan(self, alone: Spec, defaults: Defaults, options: TrainingOptions, overrides: Mapping[str, Any]) -> Spec:
+    def plan[Spec: EngineSpec](
+        self, alone: Spec, defaults: Defaults, options: TrainingOptions, overrides: Mapping[str, Any]
+    ) -> Spec:
         """Adapt one machine's job to these trainers: its batch, steps, gradient format and number of trainers.
 
         The result is the spec that reaches about the same loss soonest, by the module's model of cost.
