@@ -108,7 +108,7 @@ class EventIndex:
             archived = self._recall(query, lambda archive: list(archive.matching(kind, values, range(sys.maxsize))))
             return cast(list[E], archived[: bisect_left(archived, end, key=ContractEvent.position)] + recent)
 
-    def latest(
+    def latest[E: ContractEvent](
         self, kind: type[E], /, *, before: ContractEvent | None = None, final: bool = False, **values: Hashable
     ) -> E | None:
         """Return the most recent event of one `kind` whose fields have these `values`, or None if there is none.
