@@ -110,7 +110,7 @@ def run(
             computed, total = reported / UNITS_PER_SAMPLE, clips.units.sum() / UNITS_PER_SAMPLE
         else:
             reported = batch.padded(policy.plan(batch, costs.present))
-            computed, total = reported.astype(np.float64), batch.total
+            computed, total = reported.astype(np.float64), np.float64(batch.total)
         seconds, seen = cluster.step(computed)
         policy.observe(reported, seen.compute, seen.overhead, seen.send)
         policy.proven.observe(reported, costs.seconds(computed) - costs.send)

@@ -135,7 +135,7 @@ def spoil(case: Spoiling, spoken: SpokenClip, texts: Sequence[str], random: np.r
             clip = np.rint(volume * clip.std() * _noise(len(clip), random)).astype(np.int16)
         case Spoiling.CLIPPING:
             overdriven = voices.to_clip(clip, 1) / FULL_SCALE * 2 ** random.uniform(2, 4)
-            clip = voices.to_clip(overdriven.clip(-1, 1), random.choice([1, 0.5]))
+            clip = voices.to_clip(overdriven.clip(-1, 1), float(random.choice([1, 0.5])))
         case Spoiling.NOISE:
             noisy = clip + clip.std() * _noise(len(clip), random)
             clip = voices.to_clip(noisy, min(1, np.abs(noisy).max() / FULL_SCALE))

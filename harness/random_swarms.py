@@ -82,7 +82,9 @@ class RandomSwarms:
         self._seconds_per_unit = np.where(brief, self._between(0.002, 0.015), self._between(0.02, 120.0))
 
         # Machines and links. In a swarm, none, some or all are of one model.
-        self._same_model = crowded | self._chance(rng.choice([0.0, 0.6, 1.0], (shape[0], 1), p=[0.55, 0.08, 0.37]))
+        self._same_model = crowded | self._chance(
+            rng.choice(np.array([0.0, 0.6, 1.0]), (shape[0], 1), p=[0.55, 0.08, 0.37])
+        )
         self._cost = self._varied(self._between(0.4, 1.3))
         scaling = np.where(crowded & ~brief, self._between(0.05, 0.4), self._between(0.05, 1.0))
         self._unreported = (self._sometimes(0.45) | crowded & ~brief) * (1 - scaling)  # fixed part of the compute time

@@ -104,7 +104,7 @@ def sentence_key(text: str) -> str:
 
 def select(recordings: Recordings, rows: Sequence[int]) -> Recordings:
     """Return the recordings in some `rows`."""
-    return Recordings(*([column[row] for row in rows] for column in recordings))
+    return Recordings._make([column[row] for row in rows] for column in recordings)
 
 
 def divide(train: Recordings, test: Recordings, most_tested: int) -> Division:

@@ -52,16 +52,16 @@ def pretrained_score(folder: str, columns: Sequence[Column], train: Sequence[Row
     embeddings = embed(folder, inputs, rows)
     embeddings -= embeddings[:size].mean(axis=0)
     embeddings /= embeddings[:size].std()
-    candidates = [(embeddings, LogisticRegression(max_iter=300), [0.001, 0.01, 0.1, 1, 10])]
+    candidates = [(embeddings, LogisticRegression(max_iter=300), {"alpha": [1000, 100, 10, 1, 0.1]})]
     if any(column.kind == "text" for column in inputs):
         texts = [" ".join(row[each.name] or "" for each in inputs if each.kind == "text") for row in rows]
         ngrams = TfidfVectorizer(analyzer="char_wb", ngram_range=(2, 5), sublinear_tf=True).fit(texts[:size])
-        candidates.append((ngrams.transform(texts), LinearSVC(random_state=0), [0.3, 1, 3]))
+        candidates.append((ngrams.transform(texts), LinearSVC(random_state=0), {"C": [0.3, 1, 3]}))
 
     results = []
     with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
         for features, model, penalties in candidates:
-            search = GridSearchCV(model, {"C": penalties}, cv=KFold(5))
+            search = GridSearchCV(model, penalties, cv=KFold(5))
             if label.kind == "number":
                 grid = {"alpha": np.logspace(-1, 4, 11)}
                 search = GridSearchCV(Ridge(), grid, scoring="neg_root_mean_squared_error", cv=KFold(5))

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -198,7 +198,7 @@ class Job:
         lr = adam.lr * max(1, self.spec.steps - middle - momentum_lag) / self.spec.steps
         reach = len(steps) * lr * math.sqrt((1 - adam.beta2 ** (middle + 1)) / own_share)
         resolution = 0.05 * budget / math.sqrt(self.spec.parameters)  # the codec drops much smaller values
-        inertia = np.sqrt(self._honest[steps.start].optimizer.slots["square"] / own_share) + resolution
+        inertia: Any = np.sqrt(self._honest[steps.start].optimizer.slots["square"] / own_share) + resolution
 
         rng = np.random.default_rng(self.seed)
         final = self._honest[self.spec.steps].parameters

@@ -333,7 +333,8 @@ def new_weekend(fieldwork: Fieldwork, folder: Path, models: Path, epochs: float 
             page = browser.new_page(viewport={"width": 1200, "height": 800})
             page.set_default_timeout(SLOW_MS)
             page.on("pageerror", lambda error: print(error.stack, file=sys.stderr))
-            page.on("dialog", lambda question: (_say(question.message), question.accept()))
+            page.on("dialog", lambda question: _say(question.message))
+            page.on("dialog", lambda question: question.accept())
             page.goto(started["organizer_page"]["url"])
             try:
                 yield Weekend(group, browser, microphone, OrganizerPage(page), fieldwork, folder, epochs)

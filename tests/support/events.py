@@ -4,7 +4,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from hydra_node.chain.bindings.base import ContractEvent, E
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.contracts.poller import Intervals, Poller
 from hydra_node.chain.events.index import EventIndex
 
@@ -18,7 +18,7 @@ LOCATION = {
 }
 
 
-def make_event(kind: type[E], /, **values: Any) -> E:
+def make_event[E: ContractEvent](kind: type[E], /, **values: Any) -> E:
     """Return an event with the fields that a test cares about. Its other arguments are None."""
     unset: dict[str, Any] = dict.fromkeys(kind.__struct_fields__)
     return kind(**(unset | LOCATION | values))
@@ -47,7 +47,7 @@ class FakeHistory(EventIndex):
     def refresh(self) -> None:
         pass
 
-    def emit(self, kind: type[E], /, **values: Any) -> E:
+    def emit[E: ContractEvent](self, kind: type[E], /, **values: Any) -> E:
         """Add an event in a block of its own."""
         block = self.count + 1
         event = make_event(kind, **{"block": block, "block_hash": block.to_bytes(32), "timestamp": block} | values)

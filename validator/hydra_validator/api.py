@@ -5,12 +5,13 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
+from hydra_node.chain.amounts import Amount
 from hydra_node.chain.enums import Role
 from hydra_node.client.client import Client
 from hydra_node.events import Listener, Notice
 from hydra_node.p2p.node.peer import RELAY_SPEED, PeerOptions
 from hydra_node.protocol.access import require_reader
-from hydra_node.roles.participant.account import Amount, confirm_stake
+from hydra_node.roles.participant.account import confirm_stake
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.system import extras

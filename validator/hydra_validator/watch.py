@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any
 
-from hydra_node.chain.bindings.base import ContractEvent, E
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import Accepted, DrawRequested
 from hydra_node.chain.contracts import beacon
 from hydra_node.chain.contracts.client import ChainClient
@@ -86,7 +86,7 @@ class ChainMonitor:
             async with self._updated:
                 self._updated.notify_all()
 
-    def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
+    def find[E: ContractEvent](self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
         """Return the contract events of a `kind` whose fields have the given `values`, in the order of the chain.
 
         With `final`, the events of blocks that a reorg could still remove are left out.

@@ -166,7 +166,8 @@ class History(WorkerIndexed):
 
     def second_largest(self) -> FloatArray:
         """Return the second largest of each worker's measurements, or zero if it has fewer than two."""
-        return np.sort(np.nan_to_num(self.values), axis=0)[-2, ...]
+        ordered: FloatArray = np.sort(np.nan_to_num(self.values), axis=0)
+        return ordered[-2, ...]
 
     def robust_mean(self) -> FloatArray:
         """Return a mean of each worker's measured durations that discounts outliers, but follows a lasting change."""

@@ -12,7 +12,7 @@ from tests.support.p2p.peers import address_of, echo, peer
 async def test_a_peer_of_another_release_is_named(theirs: str, advice: str, monkeypatch: pytest.MonkeyPatch) -> None:
     write = handshake.write
 
-    def write_as_other_release(tls: handshake.TlsStream, part: handshake.Part) -> None:
+    def write_as_other_release(tls, part):
         if isinstance(part, handshake.Challenge):
             write(tls, handshake.Challenge(part.nonce, part.incarnation, part.observed, part.time, theirs))
         else:

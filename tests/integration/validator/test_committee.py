@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.chain.bindings.base import ContractEvent, E
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import (
     Accepted,
     Allocated,
@@ -139,7 +139,7 @@ class Scenario:
             running.cancel()
             polling.cancel()
 
-    async def event(self, kind: type[E], count: int = 1) -> E:
+    async def event[E: ContractEvent](self, kind: type[E], count: int = 1) -> E:
         """Mine blocks until there are `count` such events, and return the last."""
 
         def found() -> list[E]:

@@ -3,14 +3,16 @@
 import asyncio
 from collections.abc import Callable
 
-from hydra_node.chain.bindings.base import ContractEvent, E
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.events.logs import EventLog
 from hydra_node.chain.events.store import EventStore
 
 POLL_SECONDS = 0.3
 
 
-async def wait_for_event(history: EventStore, seek: Callable[[EventStore], list[E]], what: str, timeout: float) -> E:
+async def wait_for_event[E: ContractEvent](
+    history: EventStore, seek: Callable[[EventStore], list[E]], what: str, timeout: float
+) -> E:
     """Refresh `history` until `seek` finds events, and return the first."""
     try:
         async with asyncio.timeout(timeout):

@@ -13,7 +13,7 @@ import numpy as np
 from sklearn.datasets import load_digits
 
 from hydra_node.allreduce.core.record import StepRecord
-from hydra_node.chain.bindings.base import E
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient, connect
@@ -267,7 +267,7 @@ async def begin(
     return await asyncio.to_thread(world.open_job, spec), trainers
 
 
-async def seen(world: World, kind: type[E], /, **values: object) -> E:
+async def seen[E: ContractEvent](world: World, kind: type[E], /, **values: object) -> E:
     """Wait for a matching chain event, past or future."""
     return await wait_for_event(
         world.client(0).history, lambda history: history.find(kind, **values), kind.__name__, HUNG_SECONDS

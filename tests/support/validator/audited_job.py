@@ -14,7 +14,7 @@ import numpy as np
 
 from examples.demo.adversaries.gradients import Adversary
 from examples.demo.adversaries.trainer import CheatingWorkload
-from hydra_node.chain.bindings.base import E
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import Accepted, Accused, JobEnded, ResultProposed, RoundSettled
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
@@ -158,7 +158,7 @@ class AuditedJob:
         except TimeoutError:
             raise AssertionError(f"{what} did not happen, nor anything else for {HUNG_SECONDS:.0f} s") from None
 
-    async def event(self, kind: type[E], /, **values: Any) -> E:
+    async def event[E: ContractEvent](self, kind: type[E], /, **values: Any) -> E:
         return (await self.until(lambda: self.sponsor.history.find(kind, **values), kind.__name__))[0]
 
     async def certified(self, steps: int) -> None:

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 from hydra_node.allreduce.core import record
 from hydra_node.chain.bindings import events
-from hydra_node.chain.bindings.base import E
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.structs import Certificate, Launch, Result, TrainingTerms
 from hydra_node.chain.enums import Review
 from hydra_node.compute.engine.model import FlatModel
@@ -128,7 +128,7 @@ class RecordedJob:
         self._emit(events.RoundSettled, round=round_.opened.round, vote_id=1, result=result, review=Review(0))
         return result
 
-    def _emit(self, kind: type[E], /, **values: Any) -> E:
+    def _emit[E: ContractEvent](self, kind: type[E], /, **values: Any) -> E:
         return self.history.emit(kind, job_id=JOB_ID, **values)
 
 

@@ -39,7 +39,7 @@ def run(speeds: Mapping[str, float], known_share: float) -> tuple[float, float, 
             seconds = units @ [1 if each in cached[name] else 1 / 0.7 for each in indices] / speeds[name]
             reports[name] = Telemetry(planner.work(ranges, name), seconds, waits.get(name, 0), observed_seconds=seconds)
             cached[name].update(indices)
-            work[name] += units.sum()
+            work[name] += int(units.sum())
         longest = max(report.compute_seconds for report in reports.values())
         taken += longest * (step >= CLIPS // BATCH)
         state = state.after(plan, speeds, BATCH)  # which rejects overlapping ranges

@@ -280,7 +280,7 @@ def test_parts_that_nobody_has_transcribed_are_skipped(tmp_path):
 def test_the_question_of_spontaneous_speech_is_not_its_transcript(tmp_path):
     rows = "".join(f"s{n}\t{n}.wav\t{n % 2}\tWhat happened on day {n % 2}?\t{TURNS[n][3]}\n" for n in range(3))
     files = {f"audios/{n}.wav": audio.encode(noise(1, seed=n)) for n in range(3)}
-    files["ss-corpus-mdw.tsv"] = f"client_id\taudio_file\tprompt_id\tprompt\ttranscription\n{rows}"
+    files["ss-corpus-mdw.tsv"] = f"client_id\taudio_file\tprompt_id\tprompt\ttranscription\n{rows}".encode()
     data, _ = create(write_files(tmp_path, files))
     assert [each.name for each in data.used_columns() if each.kind == "text"] == ["transcription"]
     assert [row["transcription"] for row in data] == [text for *_, text in TURNS]

@@ -20,7 +20,7 @@ import msgspec
 
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.bindings import events
-from hydra_node.chain.bindings.base import E
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.structs import Ballot, Vote
 from hydra_node.chain.contracts import actions, beacon, lifecycle
 from hydra_node.chain.contracts.base import Contract
@@ -570,7 +570,7 @@ class JobAgent:
         await self._watch.call(self._history.refresh)  # in either case, or the next pass would try the same
         return is_sent
 
-    def _find(self, kind: type[E], /, **values: Any) -> list[E]:
+    def _find[E: ContractEvent](self, kind: type[E], /, **values: Any) -> list[E]:
         return self._history.find(kind, job_id=self._job_id, **values)
 
     def _key(self, opened: events.VoteOpened) -> str:

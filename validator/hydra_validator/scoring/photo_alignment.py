@@ -92,7 +92,7 @@ def mismatch(photo: Photo, earlier: Sequence[Photo]) -> float:
     by_meaning = np.arange(len(earlier))[:_CANDIDATES]
 
     matches = []
-    for index in np.union1d(by_sketch, by_meaning):
+    for index in np.union1d(by_sketch, by_meaning).tolist():
         source = earlier[index]
         found = _align(photo, source, _VIEWS, similarity[index])
         if index in by_meaning:

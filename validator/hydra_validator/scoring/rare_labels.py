@@ -79,7 +79,7 @@ def _rank(reference: Rows, rows: Rows) -> _Ranks:
     to_center = _to_centers(np.concatenate([rows.features, reference.features]), labels[:, None] == classes)
     to_covered = to_center[:, np.isin(classes, labels[is_covered])].min(axis=1, initial=np.inf)
     given = np.isin(classes, rows.labels)
-    to_given = sum_rows(to_center[:, given]) / max(1, given.sum())
+    to_given = sum_rows(to_center[:, given]) / max(1, int(given.sum()))
 
     in_reference, in_submission = np.full((2, len(labels)), np.nan)
     for column in np.flatnonzero(np.isin(classes, rows.labels[rows.rare])):

@@ -190,7 +190,8 @@ class Blockwise:
         blocks = np.zeros((-(-len(chunk) // BLOCK), BLOCK), DTYPE)
         blocks.reshape(-1)[: len(chunk)] = chunk
         with np.errstate(invalid="ignore"):
-            scales = np.abs(blocks).max(axis=1, keepdims=True) / DTYPE.type(self._top)
+            scales: Vector = np.abs(blocks).max(axis=1, keepdims=True)
+            scales /= DTYPE.type(self._top)
         scales[scales < _MIN_SCALE] = 0
         scales[~np.isfinite(scales)] = np.nan
         bits = scales.view("<u4")

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.amounts import format_coin
-from hydra_node.chain.bindings.base import ContractEvent, E
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.finality import HOSTED_CHAIN, LOCAL_CHAINS
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE
@@ -137,7 +137,7 @@ class Receipt:
     contract: str | None
     events: tuple[ContractEvent, ...]
 
-    def event(self, kind: type[E]) -> E:
+    def event[E: ContractEvent](self, kind: type[E]) -> E:
         """Return the first event of the class `kind` in the transaction. Raises `HydraError` if there is none."""
         for event in self.events:
             if isinstance(event, kind):

@@ -104,8 +104,7 @@ def _attend(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None) -> T
     scores = query @ key.mT
     if mask is not None:
         scores = scores + (torch.where(mask, 0.0, -math.inf) if mask.dtype is torch.bool else mask)
-    # torch does not annotate `Function.apply`.
-    attended: Tensor = _Attention.apply(scores, value)  # type: ignore[no-untyped-call]
+    attended: Tensor = _Attention.apply(scores, value)
     return attended
 
 

@@ -234,6 +234,8 @@ class Recorder(EagerDispatchMode):
                 "the model draws from its own generator, but a graph draws from each sample's key",
                 remedy="omit generator=, or draw the numbers once and keep them in a buffer",
             )
+        if name == "_assert_async":  # torch's check of its arguments' values, which a graph cannot stop for
+            return None
         if name == "_local_scalar_dense":
             return self._evaluate(self.value(args[0]))
         if func.namespace == "aten" and not _has_out(func):

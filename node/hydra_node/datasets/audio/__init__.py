@@ -364,7 +364,7 @@ def _to_clip(frames: Iterable[AudioFrame], skipped: int = 0, length: int = MAX_S
     resampled += resampler.resample(None)  # what the filter still holds
     if sum(part.samples for part in resampled) <= skipped or not length:
         raise InvalidDataError("the audio has no samples")
-    channels = np.concatenate([part.to_ndarray().reshape(part.samples, -1) for part in resampled])
+    channels: NDArray[np.float32] = np.concatenate([part.to_ndarray().reshape(part.samples, -1) for part in resampled])
     if not np.isfinite(channels).all():
         raise InvalidDataError("the audio has samples that are not finite")
     channels = channels[skipped : skipped + length]  # resampling may also round the length up

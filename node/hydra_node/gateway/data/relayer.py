@@ -26,7 +26,7 @@ from typing import Any, Self
 
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.addresses import ZERO_ADDRESS
-from hydra_node.chain.bindings.base import E
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Lot
 from hydra_node.chain.contracts import actions, lifecycle
@@ -342,7 +342,7 @@ class Relayer:
         event = self._commit_event(submission)
         return event.submission_id if event else 0
 
-    def _events(self, kind: type[E], submission: RelayedSubmission) -> list[E]:
+    def _events[E: ContractEvent](self, kind: type[E], submission: RelayedSubmission) -> list[E]:
         return self._history.find(kind, submission_id=self._number(submission))
 
     def _stage(self, submission: RelayedSubmission) -> RelayStage:

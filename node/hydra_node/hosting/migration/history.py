@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hydra_node.chain.bindings import events
-from hydra_node.chain.bindings.base import ContractEvent, E
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.layouts import layout_of
 from hydra_node.chain.finality import HOSTED_CHAIN
@@ -61,7 +61,7 @@ class OldHistory:
     now: int
     events: list[ContractEvent]
 
-    def find(self, kind: type[E]) -> list[E]:
+    def find[E: ContractEvent](self, kind: type[E]) -> list[E]:
         """Return the events of one kind, oldest first."""
         return [each for each in self.events if isinstance(each, kind)]
 

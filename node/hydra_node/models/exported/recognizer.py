@@ -27,7 +27,7 @@ def read_sound(path: str) -> Any:
     if not parts:
         raise ValueError("the file holds no sound")
     parts += resampler.resample(None)
-    channels = np.concatenate([part.to_ndarray().reshape(part.samples, -1) for part in parts])
+    channels: Any = np.concatenate([part.to_ndarray().reshape(part.samples, -1) for part in parts])
     mixed, powers = channels.mean(axis=1), channels.var(axis=0)
     # The mean of n unrelated channels has 1/n of their power. With much less, a badly wired one cancels the others.
     return mixed if 2 * len(powers) * mixed.var() >= powers.mean() else channels[:, powers.argmax()]

@@ -14,8 +14,8 @@ from hydra_node.compute.data.sampler import Indices
 
 Floats = NDArray[np.floating]
 
-INVERSE_PENALTIES = (1, 10, 100, 1000)  # scikit-learn's C, for features whose variances add up to 1
-_RIDGE_PENALTY = 10.0  # scikit-learn's alpha where C is 1
+INVERSE_PENALTIES = (1, 10, 100, 1000)  # 1 / scikit-learn's alpha, for features whose variances add up to 1
+_RIDGE_PENALTY = 10.0  # Ridge's alpha where the inverse penalty is 1
 FOLDS = 5
 ENOUGH_TUNING_SAMPLES = 400  # after which the remaining folds are skipped
 TEMPERATURE = 3.0
@@ -48,7 +48,7 @@ class LinearProbe(NamedTuple):
     Attributes:
         layer: The fitted weights.
         loss: The cross-validated cross-entropy in nats, or for numbers the mean squared error.
-        inverse_penalty: The regularization, as scikit-learn's `C`, that gave the lowest such loss.
+        inverse_penalty: The inverse of the regularization that gave the lowest such loss.
     """
 
     layer: LinearLayer
@@ -114,7 +114,7 @@ def fit_logistic(features: Floats, labels: Indices, classes: int, inverse_penalt
     """Fit a logistic regression from `features` (N, features) to the class indices `labels` (N,).
 
     The result has one output for each of `classes`, even for those that `labels` lacks. `inverse_penalty` is
-    scikit-learn's `C`, for features that are scaled to a total variance of 1.
+    1 / scikit-learn's `alpha`, for features that are scaled to a total variance of 1.
     """
     center = features.mean(axis=0)
     scale = np.sqrt(features.var(axis=0).sum()) or 1.0
@@ -123,7 +123,7 @@ def fit_logistic(features: Floats, labels: Indices, classes: int, inverse_penalt
     targets = np.concatenate([labels, np.arange(classes)])
     sample_weights = np.concatenate([np.ones(len(labels)), np.full(classes, 1 / classes)])
     with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):  # the limit bounds the time
-        fitted = LogisticRegression(C=inverse_penalty, max_iter=100).fit(inputs, targets, sample_weights)
+        fitted = LogisticRegression(alpha=1 / inverse_penalty, max_iter=100).fit(inputs, targets, sample_weights)
     weight = fitted.coef_ / scale
     bias = fitted.intercept_ - weight @ center
     if classes == 2:  # scikit-learn gives only the difference between the two scores

@@ -65,8 +65,7 @@ def _self_attention(module: Any, states: Tensor, is_sound: Tensor) -> Tensor:
     table = module.distance_embedding.weight
     by_distance = query @ (table - table[:1]).T
     pairs = _Pairs.of(is_sound, module.left_max_position_embeddings, module.right_max_position_embeddings)
-    # torch does not annotate `Function.apply`.
-    attended = _Attention.apply(pairs, query, key, value, by_distance)  # type: ignore[no-untyped-call]
+    attended = _Attention.apply(pairs, query, key, value, by_distance)
     result: Tensor = module.linear_out(attended.flatten(2))
     return result
 

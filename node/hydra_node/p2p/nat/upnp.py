@@ -27,7 +27,7 @@ class Router(NamedTuple):
     connection: UpnpService
     local_host: str
 
-    async def call(self, action: str, **arguments: object) -> dict[str, Any]:
+    async def call(self, action: str, **arguments: Any) -> dict[str, Any]:
         """Call one of the connection's actions, and return its results. Raises RouterError."""
         try:
             return dict(await self.connection.action(action).async_call(**arguments))

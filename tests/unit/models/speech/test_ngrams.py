@@ -2,7 +2,7 @@
 
 import itertools
 import math
-from collections import Counter
+from collections import defaultdict
 
 import numpy as np
 import pytest
@@ -41,7 +41,7 @@ def test_a_sentence_that_many_have_read_counts_once():
 def test_the_search_agrees_with_a_sum_over_all_paths(seed):
     ngrams, symbols = Ngrams(arpa_lines(SENTENCES, LETTERS)), ["", *" abn"]
     probabilities = np.random.default_rng(seed).dirichlet([0.3] * len(symbols), 4)
-    texts = Counter()
+    texts = defaultdict(float)
     for path in itertools.product(range(len(symbols)), repeat=len(probabilities)):
         text = " ".join("".join(symbols[each] for each, _ in itertools.groupby(path)).split())
         texts[text] += probabilities[range(len(path)), path].prod()

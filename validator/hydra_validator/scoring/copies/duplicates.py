@@ -148,7 +148,7 @@ class DuplicateIndex:
             distances = np.where(is_source, to_all, FAR)
             novelty[index] = _novelty(self.store, pool, place, distances, self.reference_size)
             neighbors = _nearest(distances[-1], _NEIGHBORS)
-            crowding[index] = len(neighbors) / max(1, (neighbors < self.reference_size).sum())
+            crowding[index] = len(neighbors) / max(1, int((neighbors < self.reference_size).sum()))
             # Many copies of one source would otherwise make each other look ordinary.
             is_source[place] = (novelty[index] > self.obvious).all()
 

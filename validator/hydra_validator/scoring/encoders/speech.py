@@ -86,7 +86,7 @@ def _without_pauses(power: Values) -> Values:
     loudness = _loudness(power)
     peak = loudness.max()
     # A recorder may begin with digital silence, which says nothing about the room.
-    room = percentile(loudness[loudness >= min(1, peak)], 20)
+    room = percentile(loudness[loudness >= np.minimum(1, peak)], 20)
     threshold = np.clip(room + _ABOVE_ROOM, peak - _NEVER_SPEECH, peak - _ALWAYS_SPEECH)
     spoken = np.flatnonzero(loudness >= threshold)
     return power[max(0, spoken[0] - _MARGIN) : spoken[-1] + _MARGIN + 1]
