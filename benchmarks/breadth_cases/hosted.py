@@ -10,13 +10,18 @@ from dataclasses import replace
 from functools import partial
 
 from benchmarks import long_campaign
-from benchmarks.breadth_cases import showing
+from benchmarks.breadth_cases import inputs, showing
 from benchmarks.breadth_cases.case import Case, Commands
 from benchmarks.breadth_cases.workspace import Workspace, hydra
-from hydra_node import Client, HostedNetwork
+from hydra_node import CampaignRequest, Client, Config, HostedNetwork
 
 _USUAL_CLIPS = 100
 _CLIPS_PER_PERSON = 20
+_AT_HOME = """
+import os, runpy, sys
+os.environ["HYDRA_HOME"] = sys.argv.pop(1)
+runpy.run_module("hydra_node", run_name="__main__")
+"""
 _FETCH = """
 import sys, urllib.request
 origin, _, key = open(sys.argv[1]).read().partition("/#key=")
@@ -72,6 +77,17 @@ def backup(work: Workspace, clips: int) -> Commands:
     return {"hydra": hydra("host", "backup", work.new_path(".zip")), "baseline": archive}
 
 
+def submit_rows(work: Workspace, rows: int) -> Commands:
+    """A member's `data submit` of a table, until the validator holds it. It includes the host's CPU time."""
+    organizer, home = work.once(_organizer), work.new_path()
+    campaign = organizer.create_campaign(CampaignRequest(reference=inputs.table(work, 200), items=10 * rows))
+    member = Client(Config.load(home=home))
+    work.callback(member.volunteer.stop)
+    member.join(HostedNetwork(organizer).invite().link, name=home.name)
+    command = ("data", "submit", "--campaign", campaign.number, "--file", inputs.table(work, rows, seed=1), "--yes")
+    return {"hydra": ["-c", _AT_HOME, home, *command]}
+
+
 def _showing(*words: str) -> Case:
     case = showing.case_of(*words)
 
@@ -95,6 +111,7 @@ CASES = (
     _showing("job", "list"),
     _showing("job", "show", "1"),
     _showing("balance"),
+    Case("hosted-data-submit", submit_rows, 100, counts_host=True),
 )
 
 

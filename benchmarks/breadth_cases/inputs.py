@@ -19,14 +19,14 @@ CLIP_SECONDS = 3
 _TOWNS = ("Lagos", "São Paulo", "New York, NY", "Kano", "")
 
 
-def table(work: Workspace, rows: int, suffix: str = ".csv") -> Path:
+def table(work: Workspace, rows: int, suffix: str = ".csv", seed: int = 0) -> Path:
     """Seven columns of measurements with three decimals, and a label."""
 
     def write(path: Path) -> None:
-        numbers = np.random.default_rng(0).normal(size=(rows, 7)).round(3)
+        numbers = np.random.default_rng(seed).normal(size=(rows, 7)).round(3)
         _save(pd.DataFrame(numbers).add_prefix("x").assign(label=np.where(numbers[:, 0] > 0, "yes", "no")), path)
 
-    return work.input(f"table-{rows}{suffix}", write)
+    return work.input(f"table-{rows}-{seed}{suffix}", write)
 
 
 def mixed_table(work: Workspace, rows: int) -> Path:

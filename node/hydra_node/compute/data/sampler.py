@@ -5,6 +5,7 @@ each looks up its own samples without shuffling the whole dataset.
 """
 
 import hashlib
+from functools import lru_cache
 
 import numpy as np
 import numpy.typing as npt
@@ -12,6 +13,8 @@ import numpy.typing as npt
 from hydra_node.errors import HydraError
 
 _ROUNDS = 8
+_MAX_TABULATED = 2**14
+"""The most samples whose whole order is computed at once. A few positions take about as long as thousands."""
 
 Indices = npt.NDArray[np.int64]
 Words = npt.NDArray[np.uint64]
@@ -22,7 +25,7 @@ class InvalidPositionError(HydraError):
 
 
 class Sampler:
-    """An infinite, seekable sequence of sample indices, reshuffled every epoch, in constant memory.
+    """An infinite, seekable sequence of sample indices, reshuffled every epoch, in bounded memory.
 
     Each epoch's permutation is an 8-round Feistel network over the smallest even bit width that holds `size`, with
     cycle walking (Black and Rogaway, Ciphers with Arbitrary Finite Domains, 2002), keyed by SHA-256 of seed and epoch.
@@ -75,6 +78,11 @@ class Sampler:
         return _mix(np.arange(start, stop, dtype=np.uint64) ^ np.uint64(int.from_bytes(seed[:8], "big")))
 
     def _permute(self, epoch: int, offsets: Words) -> Words:
+        if self.size <= _MAX_TABULATED:
+            return _whole_epoch(self.seed, self.size, epoch)[offsets]
+        return self._walk(epoch, offsets)
+
+    def _walk(self, epoch: int, offsets: Words) -> Words:
         keys = self._round_keys(epoch)
         values = self._encipher(offsets, keys)
         # The cipher permutes a range of up to four times `size`. Enciphering a value again until it falls within `size`
@@ -96,6 +104,11 @@ class Sampler:
             np.uint64(int.from_bytes(hashlib.sha256(seed + bytes([number])).digest()[:8], "big"))
             for number in range(_ROUNDS)
         ]
+
+
+@lru_cache(maxsize=8)
+def _whole_epoch(seed: int, size: int, epoch: int) -> Words:
+    return Sampler(seed, size)._walk(epoch, np.arange(size, dtype=np.uint64))
 
 
 def _mix(words: Words) -> Words:

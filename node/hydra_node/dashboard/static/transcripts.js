@@ -212,9 +212,9 @@ function showTraining(task, earlier, quickStarts) {
         hasQuick && button("again-quickly", "Adapt the model quickly", start(true), { kind: "plain" }),
       ),
       hint(
-        `“Train again” repeats the whole training of job ${earlier} with the checked texts too. `,
-        hasQuick && "Adapting goes on from that job's model, and trains only its last layers. ",
-        "Hydra then tests both models on the same recordings.",
+        `“Train again” repeats the whole training of job ${earlier} with the checked texts too. ` +
+          (hasQuick ? "Adapting goes on from that job's model, and trains only its last layers. " : "") +
+          "Hydra then tests both models on the same recordings.",
       ),
     ],
     progress(`again-${shown.number}`, task),

@@ -23,6 +23,12 @@ def test_range_lookup_matches_single_lookups(size: int, start: int, length: int)
     assert indices.tolist() == [sampler.indices(p, p + 1)[0] for p in range(start, start + length)]
 
 
+def test_a_small_dataset_has_the_order_that_single_lookups_give(monkeypatch) -> None:
+    tabulated = Sampler(3, 1092).indices(1000, 2300).tolist()
+    monkeypatch.setattr("hydra_node.compute.data.sampler._MAX_TABULATED", 0)
+    assert Sampler(3, 1092).indices(1000, 2300).tolist() == tabulated
+
+
 def test_epochs_and_seeds_differ() -> None:
     sampler = Sampler(1, 1000)
     first, second, other = sampler.indices(0, 1000), sampler.indices(1000, 2000), Sampler(2, 1000).indices(0, 1000)
