@@ -151,3 +151,7 @@ class RouterError(PeerError):
     """A router has not carried out an action. `code` is UPnP's number for the reason, if the router has given one."""
 
     code: int | None = None
+
+
+class RouterSilentError(RouterError):
+    """A router has not answered in time."""

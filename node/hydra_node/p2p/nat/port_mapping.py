@@ -5,7 +5,7 @@ import logging
 import random
 from typing import TYPE_CHECKING
 
-from hydra_node.p2p.errors import PeerError, RouterError
+from hydra_node.p2p.errors import PeerError, RouterError, RouterSilentError
 
 if TYPE_CHECKING:
     from hydra_node.p2p.nat.upnp import Router
@@ -24,6 +24,7 @@ That happens if the router already forwards that port to another machine.
 """
 _DYNAMIC_PORTS = range(49152, 65536)
 _PERMANENT = 0
+_CONFLICT = 718
 _ONLY_PERMANENT_LEASES = 725
 
 
@@ -42,7 +43,7 @@ class PortMapping:
         self.failure = ""
         self._port = port
         self._router: Router | None = None
-        self._leases: set[tuple[int, str]] = set()
+        self._leases: dict[tuple[int, str], tuple[Router, int]] = {}  # who has granted each, for how many seconds
         # A canceled `renew` goes on, so that no lease stays unknown. It must not add one after `remove` has finished.
         self._lock = asyncio.Lock()
 
@@ -69,7 +70,8 @@ class PortMapping:
             except PeerError as error:
                 # The router may have restarted, or this machine may have moved, so the next attempt searches again.
                 self._router = None
-                self._leases.clear()
+                # The other leases end by themselves.
+                self._leases = {key: lease for key, lease in self._leases.items() if lease[1] == _PERMANENT}
                 self.external_port = None
                 self.failure = str(error)
 
@@ -77,13 +79,15 @@ class PortMapping:
         """Forward the first external port that the router grants, and return it. Raises PeerError."""
         for external in (self.external_port or self._port, *random.sample(_DYNAMIC_PORTS, OTHER_PORTS)):
             refusal = await self._lease(router, external, "TCP", LEASE_SECONDS)
-            if not refusal:
+            if isinstance(refusal, RouterSilentError):  # it may be opening each port that it is asked for
+                break
+            if refusal is None:
                 await self._lease(router, external, "UDP", LEASE_SECONDS)  # without it, the node is a DHT's client
                 return external
         raise PeerError(f"the router refused to open a port with UPnP ({refusal})")
 
-    async def _lease(self, router: Router, external: int, protocol: str, seconds: int) -> str:
-        """Request one mapping. Return the router's reason if it refuses, and "" otherwise."""
+    async def _lease(self, router: Router, external: int, protocol: str, seconds: int) -> RouterError | None:
+        """Request one mapping. Return the router's reason if it refuses."""
         try:
             await router.call(
                 "AddPortMapping",
@@ -99,18 +103,18 @@ class PortMapping:
         except RouterError as error:
             if error.code == _ONLY_PERMANENT_LEASES and seconds != _PERMANENT:
                 return await self._lease(router, external, protocol, _PERMANENT)
-            return str(error)
-        self._leases.add((external, protocol))
-        return ""
+            if error.code == _CONFLICT:  # the port leads to another machine now, and is not this one's to close
+                self._leases.pop((external, protocol), None)
+            return error
+        self._leases[external, protocol] = router, seconds
+        return None
 
     async def _remove(self) -> None:
         async with self._lock:
             self.external_port = None
-            while self._router is not None and self._leases:
-                port, protocol = self._leases.pop()
+            while self._leases:
+                (port, protocol), (router, _) = self._leases.popitem()
                 try:
-                    await self._router.call(
-                        "DeletePortMapping", NewRemoteHost="", NewExternalPort=port, NewProtocol=protocol
-                    )
+                    await router.call("DeletePortMapping", NewRemoteHost="", NewExternalPort=port, NewProtocol=protocol)
                 except RouterError as error:
                     log.warning("the router did not close %s port %d: %s", protocol, port, error)
