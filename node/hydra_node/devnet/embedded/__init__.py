@@ -4,3 +4,5 @@ It has the methods that Hydra and a browser's wallet need, and never reorganizes
 and hands transactions to the `producer`. The producer decides when to mine, `evm` executes the blocks, and `store`
 keeps them in SQLite. `__main__` runs the chain as a devnet's process.
 """
+
+import hydra_node.chain.preload
