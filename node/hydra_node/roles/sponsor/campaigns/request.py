@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 class CampaignRequest(Options):
     """The options for opening a campaign, which is a paid call for data. Amounts are tokens, such as "0.5 USDC"."""
 
-    prompts: Annotated[Source, COMMON] = ""
+    prompts: Annotated["Source", COMMON] = ""
     """Sentences to read, questions to answer or items to label: a table with those columns of the reference that you
     supply, a folder of photos, or a .txt file with one on each line. They become public.
 
@@ -50,7 +50,7 @@ class CampaignRequest(Options):
     """Model that finds word salad, or "none". Default: distilgpt2."""
     details: bool = False
     """List all sentences that are left out or doubted, and not only the first of each kind."""
-    reference: Annotated[Source, COMMON] = ""
+    reference: Annotated["Source", COMMON] = ""
     """Clean examples, which define an item and become public. A file, folder, Hub dataset, CID or campaign:N with at
     least 22 distinct items, and better 120 or more. With prompts, one is enough, and with `hours` none is needed.
 

@@ -51,7 +51,7 @@ class JobRequest(Options):
     flags of `job create` too.
     """
 
-    model: Annotated[str | Path | nn.Module, COMMON] = AUTO_MODEL
+    model: Annotated["str | Path | nn.Module", COMMON] = AUTO_MODEL
     """Hub name, folder, "mlp" or "cnn". Default: by the data.
 
     "mlp" and "cnn" train from scratch. "auto" chooses "mlp" for a table, and otherwise a small pretrained model.
@@ -60,7 +60,7 @@ class JobRequest(Options):
     It may also be your own `nn.Module`, which is not modified. A module trains in float32 and in its current mode, and
     parameters that do not require grad stay frozen. Seed its initialization, or a repeated request opens a second job.
     """
-    data: Annotated[Source | Sequence[Source] | Data, Flag(common=True, repeatable=True)]
+    data: Annotated["Source | Sequence[Source] | Data", Flag(common=True, repeatable=True)]
     """File, folder, Hub dataset, CID or campaign:N. Several are combined. Beside recordings, a .txt file is a
     written text.
 
@@ -68,7 +68,7 @@ class JobRequest(Options):
     of arrays with one row per sample, or a map-style `torch.utils.data.Dataset` of mappings or tuples. Each item is
     read once, so random augmentation is frozen.
     """
-    test: Annotated[Source | None, COMMON] = None
+    test: Annotated["Source | None", COMMON] = None
     """Private test set on which to evaluate the model.
 
     It is checked before anything is paid or trained, stays on this machine, and opens no second job if it changes.
@@ -80,7 +80,7 @@ class JobRequest(Options):
     """Tokens to escrow, such as 500 or "0.5 USDC". What is not spent is refunded. Only a devnet has a default."""
     title: str = ""
     """Public name of the job. Default: what it trains."""
-    loss: Annotated[Loss | None, NO_FLAG] = None
+    loss: Annotated["Loss | None", NO_FLAG] = None
     """For a module: a function of it and a batch that returns one loss per sample, of shape (B,).
 
     It may instead return a mapping with that "loss" and the "correct" predictions (B,). The batch has the form of a
