@@ -2,7 +2,6 @@
 
 import random
 import subprocess
-import sysconfig
 from pathlib import Path
 
 import aleph_cid
@@ -19,8 +18,7 @@ NAMES = ["a", "B", "b", "é", "z z", "日本", "10", "9", ".hidden", "a.txt"]
 
 
 def run_reference(*paths: Path) -> list[str]:
-    node = Path(sysconfig.get_path("scripts")) / "node"
-    command = [node, Path(__file__).with_name("interop.mjs"), *paths]
+    command = ["node", Path(__file__).with_name("interop.mjs"), *paths]
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
 
 

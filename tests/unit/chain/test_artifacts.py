@@ -15,20 +15,14 @@ ARTIFACTS = ROOT / "node" / "hydra_node" / "chain" / "artifacts"
 PLAN = json.loads((ARTIFACTS / "plan.json").read_text(encoding="utf-8"))
 
 
-def node() -> str | None:
-    """Return Node.js from the virtual environment, or else from PATH."""
-    own = ROOT / ".venv" / "bin" / "node"
-    return str(own) if own.exists() else shutil.which("node")
-
-
 def artifact(name: str) -> Any:
     return json.loads((ARTIFACTS / f"{name}.json").read_text(encoding="utf-8"))
 
 
 @pytest.mark.smoke
-@pytest.mark.skipif(node() is None, reason="there is no Node on this machine")
+@pytest.mark.skipif(shutil.which("node") is None, reason="there is no Node on this machine")
 def test_artifacts_match_the_compiled_sources(tmp_path: Path) -> None:
-    command = [str(node()), str(ROOT / "scripts" / "compile.js"), "--out", str(tmp_path)]
+    command = [str(shutil.which("node")), str(ROOT / "scripts" / "compile.js"), "--out", str(tmp_path)]
     run = subprocess.run(command, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stderr
     compiled = {path.name: path.read_bytes() for path in tmp_path.iterdir()}

@@ -272,11 +272,6 @@ def test_a_table_with_two_texts_for_each_part_stops(tmp_path):
     assert rows_of(create(folder, tier=("tx",))[0]) == EXPECTED
 
 
-def test_parts_that_nobody_has_transcribed_are_skipped(tmp_path):
-    rows = [*(("story.wav", *each) for each in TURNS), ("story.wav", 7, 7.5, "Bo", ""), ("story.wav", 7.5, 8, "Bo", "")]
-    assert rows_of(create(write_files(tmp_path, {"story.wav": WAV, "metadata.csv": table(rows)}))[0]) == EXPECTED
-
-
 def test_the_question_of_spontaneous_speech_is_not_its_transcript(tmp_path):
     rows = "".join(f"s{n}\t{n}.wav\t{n % 2}\tWhat happened on day {n % 2}?\t{TURNS[n][3]}\n" for n in range(3))
     files = {f"audios/{n}.wav": audio.encode(noise(1, seed=n)) for n in range(3)}

@@ -27,7 +27,7 @@ MAX_PUBLISHERS = 64
 MAX_RECORDS = 65536
 
 
-class Record(msgspec.Struct, frozen=True, array_like=True):
+class Record(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A value in the DHT, signed by its publisher.
 
     Attributes:
