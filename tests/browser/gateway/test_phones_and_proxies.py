@@ -39,7 +39,6 @@ from tests.support.gateway import check_layout
 from tests.support.hosting import Hosted, hosted
 from tests.support.paths import ROOT
 from tests.support.recordings import tone
-from tests.unit.chain.test_artifacts import node
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 NGINX = """
@@ -77,7 +76,7 @@ def campaign(host: Hosted, tmp_path_factory: pytest.TempPathFactory) -> Campaign
 
 def age(phone: BrowserContext, *, has_recorder: bool = True) -> None:
     """Take from a phone's pages all that iOS 14.0 or Chrome 80 lacks."""
-    absent = subprocess.check_output([str(node()), ROOT / "scripts" / "old_browsers.js", "--absent"])
+    absent = subprocess.check_output(["node", ROOT / "scripts" / "old_browsers.js", "--absent"])
     script = Path(__file__).with_name("old_phone.js").read_text(encoding="utf-8").strip().removesuffix(";")
     phone.add_init_script(f"({script})({json.dumps({'absent': json.loads(absent), 'hasRecorder': has_recorder})})")
 

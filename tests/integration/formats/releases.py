@@ -35,6 +35,8 @@ class OldRelease:
             for member in filter(tarfile.TarInfo.isfile, files):
                 (folder / member.name).parent.mkdir(parents=True, exist_ok=True)
                 (folder / member.name).write_bytes(files.extractfile(member).read())
+        # 0.5.0 imports this library, which has no build for Python 3.14. On loopback, it asks no router.
+        (folder / "miniupnpc.py").touch()
         # A release asks its package's metadata which one it is.
         metadata = folder / "node" / f"hydra_node-{version}.dist-info" / "METADATA"
         metadata.parent.mkdir()

@@ -22,7 +22,7 @@ def artifact(name: str) -> Any:
 @pytest.mark.smoke
 @pytest.mark.skipif(shutil.which("node") is None, reason="there is no Node on this machine")
 def test_artifacts_match_the_compiled_sources(tmp_path: Path) -> None:
-    command = [str(shutil.which("node")), str(ROOT / "scripts" / "compile.js"), "--out", str(tmp_path)]
+    command = ["node", str(ROOT / "scripts" / "compile.js"), "--out", str(tmp_path)]
     run = subprocess.run(command, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stderr
     compiled = {path.name: path.read_bytes() for path in tmp_path.iterdir()}

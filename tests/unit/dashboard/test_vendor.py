@@ -1,5 +1,6 @@
 """The bundled libraries match the lock file."""
 
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -7,13 +8,12 @@ import pytest
 
 from tests.support.paths import ROOT
 from tests.support.systems import needs_dev_tools
-from tests.unit.chain.test_artifacts import node
 
 
-@pytest.mark.skipif(node() is None, reason="there is no Node on this machine")
+@pytest.mark.skipif(shutil.which("node") is None, reason="there is no Node on this machine")
 @needs_dev_tools
 def test_bundles_are_reproducible(tmp_path: Path) -> None:
-    subprocess.run([str(node()), ROOT / "scripts" / "vendor.js", tmp_path], timeout=110, check=True)
+    subprocess.run(["node", ROOT / "scripts" / "vendor.js", tmp_path], timeout=110, check=True)
     built, kept = (
         {path.relative_to(folder): path.read_bytes() for path in folder.glob("*/static/vendor/*")}
         for folder in (tmp_path, ROOT / "node" / "hydra_node")

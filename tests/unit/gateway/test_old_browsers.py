@@ -1,5 +1,6 @@
 """The page for phones uses no syntax, API or style that iOS 14 or Chrome 80 lacks."""
 
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -7,9 +8,11 @@ import pytest
 
 from tests.support.paths import ROOT
 from tests.support.systems import needs_dev_tools
-from tests.unit.chain.test_artifacts import node
 
-pytestmark = [pytest.mark.skipif(node() is None, reason="there is no Node on this machine"), needs_dev_tools]
+pytestmark = [
+    pytest.mark.skipif(shutil.which("node") is None, reason="there is no Node on this machine"),
+    needs_dev_tools,
+]
 TOO_NEW = {
     "await.js": "await fetch('/');",
     "private_field.js": "export class A { #a = 1; }",
@@ -37,7 +40,7 @@ OLD_ENOUGH = {
 
 
 def check(*folder: Path) -> subprocess.CompletedProcess[str]:
-    command = [str(node()), ROOT / "scripts" / "old_browsers.js", *folder]
+    command = ["node", ROOT / "scripts" / "old_browsers.js", *folder]
     return subprocess.run(command, capture_output=True, text=True, timeout=110, check=False)
 
 

@@ -16,6 +16,10 @@ sys.modules["hydra_node.models.exported.onnx_model"] = mock.Mock()
 # It was also written for an earlier PyAV.
 av: Any = importlib.import_module("av")
 av.open = lambda *file, open_file=av.open, metadata_errors=None, **options: open_file(*file, **options)
+# And for an earlier torch, whose private flag it sets while it traces.
+compiler: Any = importlib.import_module("torch.compiler")
+compiler._is_compiling_flag = False
+compiler.is_compiling = lambda: compiler._is_compiling_flag
 hydra: Any = importlib.import_module("hydra_node")
 
 
