@@ -75,6 +75,7 @@ class HoldoutRows:
         classes: Each row's class. Empty unless the task is to predict one.
         keys: How many rows have each input, by a hash of that input.
         new_values: For each column, how many rows have a category that the training data lacks.
+        drafts: How many rows were left out, because a model has written their text.
     """
 
     table: Table
@@ -84,6 +85,7 @@ class HoldoutRows:
     classes: list[str]
     keys: Counter[bytes]
     new_values: Counter[str]
+    drafts: int
 
     @classmethod
     def read(cls, table: Table, trained: Sequence[Column], only_rows: Collection[int] = ()) -> Self:
@@ -102,8 +104,8 @@ class HoldoutRows:
             for known, column in zip(trained, columns.values(), strict=True)
             if column.kind == "category"
         }
-        found = cls(table, trained, columns, [], [], Counter(), Counter())
-        drafts = _accepted_drafts(table)
+        drafts = _accepted_drafts(table, only_rows)
+        found = cls(table, trained, columns, [], [], Counter(), Counter(), len(drafts))
         for index, (place, row) in enumerate(table.rows(columns)):
             if (only_rows and index not in only_rows) or place in drafts:
                 continue
@@ -160,8 +162,8 @@ class HoldoutRows:
         `overlap` is the number of test rows that are also in the training data, from `count_in`.
         """
         found = []
-        if drafts := _accepted_drafts(self.table):
-            found.append(f"left out {len(drafts):,} test row(s) whose text is a model's draft that a person accepted")
+        if self.drafts:
+            found.append(f"left out {self.drafts:,} test row(s) whose text is a model's draft that a person accepted")
         if overlap:
             share = f"{overlap:,} of the {len(self.places):,} test rows"
             found.append(
@@ -194,12 +196,13 @@ class HoldoutRows:
         return Column(known.name, "number" if known.kind == "number" and not known.date else "text", "unused")
 
 
-def _accepted_drafts(table: Table) -> set[str]:
+def _accepted_drafts(table: Table, only_rows: Collection[int]) -> set[str]:
     """Return the places of the rows whose text a model has written, and which would flatter any model like it."""
     if DRAFT_COLUMN not in table.profiles:
         return set()
     marks = table.rows({DRAFT_COLUMN: Column(DRAFT_COLUMN, "text", "unused")})
-    return {place for place, row in marks if row[DRAFT_COLUMN] == "yes"}
+    tested = (each for index, each in enumerate(marks) if not only_rows or index in only_rows)
+    return {place for place, row in tested if row[DRAFT_COLUMN] == "yes"}
 
 
 def _inputs(columns: Sequence[Column]) -> list[Column]:

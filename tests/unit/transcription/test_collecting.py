@@ -147,7 +147,8 @@ def test_an_accepted_draft_is_never_tested_on(corrected, client, tmp_path):
     with open_holdout(Memory(), holdout, trained, print) as table:
         rows = HoldoutRows.read(table, trained)
         assert [row["text"] for row in rows] == ["wá ngá"]
-        assert "left out 1 test row(s)" in rows.warnings(0)[0]
+    shutil.rmtree(tmp_path / "out")  # like the temporary copy of an archive or of a stored dataset
+    assert "left out 1 test row(s)" in rows.warnings(0)[0]
 
 
 def test_subtitles_take_no_markup_from_a_text(corrected, tmp_path):
