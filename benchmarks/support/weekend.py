@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
-from playwright.sync_api import Browser, Locator, Page, Route, sync_playwright
+from playwright.sync_api import Browser, Locator, Page, Route, expect, sync_playwright
 from playwright.sync_api import TimeoutError as PageTimeoutError
 
 from benchmarks.support.fieldwork import Fieldwork, sentence_key
@@ -92,12 +92,14 @@ class Weekend:
         with phone_page.new_phone(self.browser, permissions=["microphone"], ignore_https_errors=True) as profile:
             phone = phone_page.join_page(profile, link, f"Speaker {PEOPLE}")
             for count in range(1, CLIPS_IN_CHROMIUM + 1):
-                sentence = sentence_key(phone.locator("#prompt .cell").inner_text())
+                shown = phone.locator("#prompt .cell").inner_text()
+                sentence = sentence_key(shown)
                 self.microphone.record(phone, audio.decode(files[sentence].read_bytes()))
                 phone.get_by_role("button", name="Record again").wait_for()
                 phone.locator("#data").screenshot(path=self.folder / "screenshots/speech.png")
                 phone.get_by_role("button", name="Add", exact=True).tap()
                 phone_page.shows(phone, "#count", f"{count} added")
+                expect(phone.locator("#prompt .cell")).not_to_have_text(shown, timeout=SLOW_MS)  # a moment later
                 notes.sentences.add(sentence)
             phone_page.submit(phone)
             profile.storage_state(path=self.folder / "phone.json")

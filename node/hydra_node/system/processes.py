@@ -58,6 +58,15 @@ def disable_imports_from_cwd() -> None:
     os.environ["NODEFAULTCURRENTDIRECTORYINEXEPATH"] = "1"
 
 
+def hide_triton() -> None:
+    """Make this process's libraries take Triton for missing. Call it only in a program of Hydra's own.
+
+    torch's default build comes with that compiler for GPUs, which Hydra never uses. Once it is imported, an exit
+    without a last garbage collection prints hundreds of lines about leaks.
+    """
+    sys.modules.setdefault("triton", None)  # type: ignore[arg-type]
+
+
 def allow_many_open_files() -> None:
     """Raise the limit on open files and sockets. On macOS it starts at 256, which a node's peers alone can use up."""
     if sys.platform != "win32":

@@ -52,6 +52,7 @@ def run(app: typer.Typer, name: str) -> None:
     """
     allocator.retain_freed_memory()
     atexit.register(gc.freeze)  # or the exit spends seconds looking for garbage in the imported libraries
+    processes.hide_triton()
     processes.disable_imports_from_cwd()
     password.withhold_from_descendants()
     terminal.prepare_streams()

@@ -13,7 +13,7 @@ from typing import IO
 
 from hydra_node.errors import HydraError, printable
 from hydra_node.system import allocator
-from hydra_node.system.processes import end_with_parent
+from hydra_node.system.processes import end_with_parent, hide_triton
 from hydra_node.system.sandbox import seccomp, wire
 
 _GRACE_SECONDS = 10
@@ -27,6 +27,7 @@ def main(parent_id: int, call_filter: str, modules: list[str]) -> None:
     _confine(parent_id, call_filter)
     allocator.retain_freed_memory()
     logging.basicConfig(format="%(message)s")  # the parent logs each line
+    hide_triton()
     replies = wire.pipe_to_parent()
     with allocator.without_garbage_collection():
         for module in modules:

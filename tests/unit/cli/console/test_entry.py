@@ -71,3 +71,19 @@ entry.run(app, "program")
 """
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stdout) == (130, "")
+
+
+def test_a_command_does_not_load_triton_which_would_report_leaks_at_its_exit(tmp_path: Path) -> None:
+    (tmp_path / "triton.py").write_text("")
+    program = """
+import importlib.util, typer
+from hydra_node.cli.console import entry
+app = typer.Typer()
+app.command()(lambda: print(importlib.util.find_spec("triton")))
+entry.run(app, "program")
+"""
+    path = os.pathsep.join([str(tmp_path), os.environ.get("PYTHONPATH", "")])
+    assert (
+        subprocess.check_output([sys.executable, "-c", program], env=os.environ | {"PYTHONPATH": path}).strip()
+        == b"None"
+    )
