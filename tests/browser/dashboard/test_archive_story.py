@@ -7,12 +7,14 @@ from pathlib import Path
 
 import pympi
 import pytest
+from filelock import FileLock
 from playwright.sync_api import Page, expect
 
 from harness.microphone import Microphone
 from harness.organizer_page import SLOW_MS
 from harness.phone_page import TIMEOUT_MS, answer_part, hear_part, join_page, new_phone, open_page, shows, submit
 from hydra_node import Client, Config
+from hydra_node.collection.folder import LOCK_FILE
 from hydra_node.datasets import audio, sharded
 from hydra_node.datasets.columns import with_role
 from hydra_node.ipfs.ipld.cid import Cid
@@ -177,7 +179,9 @@ def test_an_archive_is_drafted_corrected_and_trained_on(tmp_path: Path, monkeypa
         chidi.get_by_role("button", name="Withdraw", exact=True).tap()
         chidi.get_by_role("button", name="Yes, withdraw it").tap()
         wait_for(lambda: owner.collection(PICTURES).summary().withdrawn_items)
-        assert owner.collection(PICTURES).parts() == [] and not holds(home / "host/collections", "described secret")
+        with FileLock(home / f"host/collections/{PICTURES}" / LOCK_FILE):  # the withdrawal is recorded before it ends
+            assert not holds(home / "host/collections", "described secret")
+        assert owner.collection(PICTURES).parts() == []
         owner.collection(PICTURES).close()
         expect(ada.locator("#data")).to_be_hidden(timeout=TIMEOUT_MS)
         expect(ada.locator("#writing")).to_be_visible()
