@@ -34,6 +34,7 @@ def start(command: Callable[..., None], *, extra_options: bool = False) -> None:
     allocator.retain_freed_memory()
     gc.freeze()  # as in `hydra-node`: the imported modules are no garbage, so no collection need scan them
     atexit.register(gc.freeze)
+    processes.hide_triton()
     processes.disable_imports_from_cwd()
     password.withhold_from_descendants()
     logs.configure(os.environ.get("HYDRA_LOG") or "warning", sys.stderr)

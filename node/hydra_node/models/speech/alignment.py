@@ -9,12 +9,14 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from hydra_node.models.exported.ctc_decoding import Ngrams
+
 FRAME_SECONDS = 0.02
 _LETTER_SECONDS = 0.1  # a model marks a letter in a single frame, at about the letter's start
 
 
 class Word(NamedTuple):
-    """A word, its `start` and `end` in seconds, and the model's mean probability for its letters as `confidence`."""
+    """A word, its `start` and `end` in seconds, and the mean probability of its letters as `confidence`."""
 
     start: float
     end: float
@@ -45,8 +47,20 @@ def forced_align(log_probs: NDArray[np.floating], labels: Sequence[int]) -> NDAr
     return path
 
 
-def time_words(probabilities: NDArray[np.floating], symbols: Sequence[str], text: str, offset: float) -> list[Word]:
-    """Return the words of a `text`, given a CTC model's output (frames, symbols), whose first frame is at `offset`."""
+def time_words(
+    probabilities: NDArray[np.floating],
+    symbols: Sequence[str],
+    text: str,
+    offset: float,
+    *,
+    ngrams: Ngrams | None = None,
+    weight: float = 0.0,
+) -> list[Word]:
+    """Return the words of a `text`, given a CTC model's output (frames, symbols), whose first frame is at `offset`.
+
+    The `ngrams` count toward a word's confidence with their `weight` in decoding. A model is often sure of a wrong
+    letter, but the word then looks unlike the language.
+    """
     labels = np.array([symbols.index(letter) for letter in text], np.int64)
     log_probs = np.log(np.maximum(probabilities, 1e-30))
     path = forced_align(log_probs, labels.tolist())
@@ -59,6 +73,10 @@ def time_words(probabilities: NDArray[np.floating], symbols: Sequence[str], text
         following = np.flatnonzero(path > 2 * found.end() + 2)
         end = min([FRAME_SECONDS * last + _LETTER_SECONDS, *(FRAME_SECONDS * following[:1])])
         confidence = math.exp(own.sum() / len(found[0]))
+        if ngrams:
+            ends = range(found.start() + 2, found.end() + 3)  # of each letter and the space after the word
+            expected = np.mean([ngrams.log10(f" {text} "[:each][-ngrams.order :]) for each in ends])
+            confidence = float(confidence * 10 ** (weight * min(0.0, float(expected)))) ** (1 / (1 + weight))
         spelled = unicodedata.normalize("NFC", found[0])
         words.append(Word(float(offset + FRAME_SECONDS * first), float(offset + end), spelled, confidence))
     return words

@@ -131,7 +131,9 @@ class _Ctc(RecognizerKind):
             heard, used = recognizer.hear(sound), without_pauses(sound)
             # The head drops frames, and a short clip is padded, both by as much at either end.
             offset = (used.start + used.stop) / 2 / RATE - FRAME_SECONDS * len(heard) / 2
-            words = time_words(heard, recognizer.letters, recognizer.spell(heard), offset)
+            text, ngrams = recognizer.spell(heard), recognizer.ngrams
+            weight = recognizer.settings["weight"] if ngrams else 0.0
+            words = time_words(heard, recognizer.letters, text, offset, ngrams=ngrams, weight=weight)
             return " ".join(word.text for word in words), words
 
         return Drafter(recognizer.settings["clip_lengths"], draft)

@@ -5,7 +5,9 @@ import itertools
 import numpy as np
 import pytest
 
+from hydra_node.models.exported.ctc_decoding import Ngrams
 from hydra_node.models.speech.alignment import forced_align, time_words
+from hydra_node.models.speech.ngrams import arpa_lines
 
 SYMBOLS = ["", " ", "a", "b"]
 
@@ -28,3 +30,11 @@ def test_words_get_the_times_of_their_letters():
     assert [*first[:2], *second[:2]] == pytest.approx([10.04, 10.16, 10.52, 10.62])
     assert first.confidence > 0.6 > 0.5 > second.confidence
     assert time_words(probabilities, SYMBOLS, "", offset=0) == []
+
+
+def test_a_word_that_is_unlike_the_language_is_doubted_however_clearly_it_is_heard():
+    probabilities = np.eye(len(SYMBOLS))[[SYMBOLS.index(each) for each in "ab ba"]]
+    ngrams = Ngrams(arpa_lines(["ab", "ab ab", "ab ab ab"], SYMBOLS[1:]))
+    assert [each.confidence for each in time_words(probabilities, SYMBOLS, "ab ba", 0)] == [1, 1]
+    usual, odd = time_words(probabilities, SYMBOLS, "ab ba", 0, ngrams=ngrams, weight=0.5)
+    assert 1 > usual.confidence > 1.5 * odd.confidence > 0
