@@ -266,9 +266,10 @@ $(SLITHER): | $(UV)
 	@$(call install_into,$(@D),slither-analyzer==0.11.6)
 	@touch $@
 
-# Baselines for the benchmarks. Newer releases of the last two packages are incompatible with torchft and hivemind.
+# Baselines for the benchmarks. Newer releases of the last two packages are incompatible with torchft and hivemind,
+# and torchft has no build for Python 3.14.
 $(OTHERS): | $(UV)
-	$(UV) venv --quiet --clear $(@D)
+	$(UV) venv --quiet --clear --no-project --python 3.13 $(@D)
 	$(call install_torch,$(@D))
 	@$(call install_into,$(@D),$(shell grep '^torch==' $(LOCK)) \
 		hivemind==1.1.12 torchft==0.2.0 'opentelemetry-sdk<1.40' 'grpcio-tools<1.80')
