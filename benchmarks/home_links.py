@@ -13,6 +13,7 @@ quarters. Both return after the last step, for their pay. It needs two idle core
 
 - `training` is the wall time from the start of the first step to the end of the last. For `simulated`, it is what
   `support.swarm_time` predicts for the same job, the same departures and as much relayed traffic.
+- `exchange` is the share of that time from the end of a step's last gradient to the start of the next step.
 - `pause` is the time from the request until the trainer has left the job.
 - `relayed` is the bytes that any peer has relayed, over all that hosts have sent, both from the first step on.
   `relayed_download` is the bytes relayed before that, while connections were still finding their direct paths.
@@ -340,6 +341,7 @@ def simulate_homes(folder: Path, trained: Trained, relayed_share: float) -> floa
 def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> None:
     """Compare six homes with their simulation."""
     clips = recognizers.unpack(arguments.speech, folder / "speech").absolute() / "train"
+    recognizers.keep_first(clips, arguments.clips)
     defaults = [f"--data={clips}", "--epochs=1", f"--seed={arguments.seed}", f"--min-trainers={MIN_SEATS}"]
     defaults.append(f"--model={arguments.speech_model}")
     os.environ["HYDRA_LOG"] = "info"  # at which peers log what they relay
@@ -350,7 +352,11 @@ def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> No
     started = min(timing.started for timing in trained.timings[0].values())
     relayed = relayed_since(folder, started)
     report.add("hydra", relayed=relayed / trained.sent, relayed_download=relayed_since(folder, 0.0) - relayed)
-    report.add("hydra", training=trained.seconds, samples=trained.samples)
+    between = sum(
+        min(each.started for each in following.values()) - max(each.ended for each in step.values())
+        for step, following in itertools.pairwise(trained.timings)
+    )
+    report.add("hydra", training=trained.seconds, exchange=between / trained.seconds, samples=trained.samples)
     note("simulating the same job")
     report.add("simulated", training=simulate_homes(folder, trained, relayed / trained.sent))
 
@@ -418,6 +424,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--data", type=Path, default=find(SUPPORT_REQUESTS), help="labeled texts, for lora")
     add("--speech-model", default=SMALL_SPEECH_MODEL, help="for homes; with a larger one, the exchange hardly counts")
     add("--speech", type=Path, default=find(READ_SENTENCES), help="an archive as for benchmarks.recognizer, for homes")
+    add("--clips", type=int, metavar="N", help="for homes; train on the first N rows")
     add("--text", type=Path, default=find(PLAYS), help="about 1 MB, for scratch")
     add("--spec", type=json.loads, default={}, help="a job file's [spec] table as JSON; for scratch")
     add("--steps", type=int, default=20)
