@@ -343,12 +343,14 @@ def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> No
     clips = recognizers.unpack(arguments.speech, folder / "speech").absolute() / "train"
     recognizers.keep_first(clips, arguments.clips)
     defaults = [f"--data={clips}", "--epochs=1", f"--seed={arguments.seed}", f"--min-trainers={MIN_SEATS}"]
-    defaults.append(f"--model={arguments.speech_model}")
+    defaults += [f"--model={arguments.speech_model}", *([f"--batch={arguments.batch}"] if arguments.batch else [])]
+    # The planner would leave out those who do not shorten the job.
+    options = with_keys(folder, with_defaults(arguments.create, *defaults), spec={"seats": len(HOMES)})
     os.environ["HYDRA_LOG"] = "info"  # at which peers log what they relay
     with Homes([*HOMES, Public(VALIDATOR.rate), Public()], rtt=HOMES_RTT) as network:
         limit = (f"--cpu-limit={CPU_LIMIT}", "--threads=1")
         trainers = [Node(f"trainer-{host + 1}", limit, wrapper=network.within(host)) for host in range(len(HOMES))]
-        trained = train(network, folder, trainers, with_defaults(arguments.create, *defaults), report)
+        trained = train(network, folder, trainers, options, report)
     started = min(timing.started for timing in trained.timings[0].values())
     relayed = relayed_since(folder, started)
     report.add("hydra", relayed=relayed / trained.sent, relayed_download=relayed_since(folder, 0.0) - relayed)
