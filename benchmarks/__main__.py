@@ -77,6 +77,11 @@ BENCHMARKS = (
         "the accuracy of default jobs against scikit-learn",
         datasets=(data.CENSUS, data.SUPPORT_REQUESTS, data.PHOTOS),
     ),
+    Benchmark(
+        "corrections",
+        "what correcting the most doubted drafts teaches, beside random ones",
+        datasets=(data.FIELD_RECORDINGS,),
+    ),
     Benchmark("intervals", "how often printed intervals and verdicts are true", datasets=(data.SUPPORT_REQUESTS,)),
     Benchmark("batch_sizing", "simulated step time under each batch policy"),
     Benchmark("batch_processes", "job time and pay of real trainers under each batch policy"),

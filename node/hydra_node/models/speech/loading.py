@@ -1,5 +1,6 @@
 """Load the weights from which a CTC job starts: a pretrained w2v-BERT, or the export of an earlier job."""
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from hydra_node.events import report_stage
 from hydra_node.models.exported.ctc_decoding import DECODING_FILE
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.options import ANOTHER_MODEL
+from hydra_node.models.speech.exact_layers import ExactLayers
 from hydra_node.models.speech.exporting import FIXED_SETTINGS, DecodingSettings
 from hydra_node.models.speech.network import CtcNetwork
 
@@ -50,11 +52,7 @@ def load_encoder(folder: Path) -> Any:
         UnsupportedModelError: The model has unusual settings, or its weights do not fit its config.
     """
     report_stage("loading the model")
-    config = base_model.read_config(folder)
-    for name, expected in FIXED_SETTINGS.items():
-        if getattr(config, name) != expected:
-            what = f"the model's {name} is {getattr(config, name)!r}"
-            raise UnsupportedModelError(what, expected=f"{expected!r}, as in w2v-BERT 2.0", remedy=ANOTHER_MODEL)
+    config = _read_usual_config(folder)
     config.update({"num_hidden_layers": min(LAYERS, config.num_hidden_layers), "add_adapter": False})
     config.update({"mask_time_prob": 0.0, "mask_feature_prob": 0.0})
     with translate_library_errors(f"load the weights in {folder}"):
@@ -68,8 +66,28 @@ def load_encoder(folder: Path) -> Any:
     return encoder.requires_grad_(False)
 
 
-def load_export(folder: Path, dtype: torch.dtype) -> Any:
+def _read_usual_config(folder: Path) -> Any:
+    """Return a model's config, or raise UnsupportedModelError if `conformer` would compute something else for it."""
+    config = base_model.read_config(folder)
+    for name, expected in FIXED_SETTINGS.items():
+        if getattr(config, name) != expected:
+            what = f"the model's {name} is {getattr(config, name)!r}"
+            raise UnsupportedModelError(what, expected=f"{expected!r}, as in w2v-BERT 2.0", remedy=ANOTHER_MODEL)
+    return config
+
+
+def load_exact_network(folder: Path) -> Callable[[Any], Any]:
+    """Return a function from the input (1, frames, 160) of an untrusted export to its logits. See `ExactLayers`."""
+    _read_usual_config(folder)
+    model = load_export(folder, torch.float32, layer_dtype=torch.float16).requires_grad_(False)
+    model.wav2vec2_bert.encoder = ExactLayers(model.wav2vec2_bert.encoder.layers)
+    return lambda features: model(torch.from_numpy(features)).logits.numpy()
+
+
+def load_export(folder: Path, dtype: torch.dtype, layer_dtype: torch.dtype | None = None) -> Any:
     """Return the CTC model in an untrusted export, with weights of the given type. Raises UnsupportedModelError.
+
+    `layer_dtype` is another type for the matrices of the encoder's layers.
 
     `from_pretrained` would hold the file and its converted copy at once, and would fill missing weights with random
     numbers, however many a stranger's config asks for.
@@ -81,7 +99,8 @@ def load_export(folder: Path, dtype: torch.dtype) -> Any:
         stored = checkpoint.read(name.removeprefix(_PREFIX))
         if stored.shape != empty.shape:
             raise UnsupportedModelError(f"the model's {name} does not fit its config", remedy="export the model again")
-        weights[name] = stored.to(dtype, copy=True)
+        is_matrix = stored.dim() > 1 and name.startswith(f"{_PREFIX}encoder.layers.")
+        weights[name] = stored.to(layer_dtype if layer_dtype and is_matrix else dtype, copy=True)
     model.load_state_dict(weights, assign=True)
     return model.eval()
 
