@@ -11,7 +11,7 @@ from tests.support.paths import ROOT
 pytestmark = pytest.mark.slow
 
 PAGE = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
-EXAMPLES = dict(re.findall(r"### (.+?)\n(?:(?!###).)*?```python\n(.*?)```", PAGE, re.DOTALL))
+EXAMPLES = dict(re.findall(r"### ([^\n]+)\n(?:(?!###).)*?```python\n(.*?)```", PAGE, re.DOTALL))
 
 
 def test_there_is_an_example_of_each_kind_and_none_is_long() -> None:
