@@ -187,9 +187,10 @@ install: ## Hydra, the test tools, Ganache and brownie (TORCH=auto picks a build
 install_into = $(UV_INSTALL) --python $(1) $(2) || \
 	{ echo "uv has failed; trying pip"; $(PIP) --python $(1) install $(PIP_ARGS) $(2); }
 
-# Installs torch into the environment $(1), without its dependencies. On Linux, the default build downloads 3 GB for CUDA.
+# Installs the locked torch, or else $(2), into the environment $(1), without its dependencies.
+# On Linux, the default build downloads 3 GB for CUDA.
 define install_torch
-	@$(UV_INSTALL) --python $(1) -c $(LOCK) --no-deps --torch-backend $(TORCH) torch || \
+	@$(UV_INSTALL) --python $(1) --no-deps --torch-backend $(TORCH) $(or $(2),-c $(LOCK) torch) || \
 		$(if $(filter cpu,$(TORCH)),echo "found no CPU build of torch; the default build downloads 3 GB on Linux",exit 2)
 endef
 
@@ -266,13 +267,12 @@ $(SLITHER): | $(UV)
 	@$(call install_into,$(@D),slither-analyzer==0.11.6)
 	@touch $@
 
-# Baselines for the benchmarks. Newer releases of the last two packages are incompatible with torchft and hivemind,
-# and torchft has no build for Python 3.14.
+# Baselines for the benchmarks. torchft has no build for Python 3.14, and it or hivemind fails with newer releases of
+# torch and of the last two packages.
 $(OTHERS): | $(UV)
 	$(UV) venv --quiet --clear --no-project --python 3.13 $(@D)
-	$(call install_torch,$(@D))
-	@$(call install_into,$(@D),$(shell grep '^torch==' $(LOCK)) \
-		hivemind==1.1.12 torchft==0.2.0 'opentelemetry-sdk<1.40' 'grpcio-tools<1.80')
+	$(call install_torch,$(@D),torch==2.13.0)
+	@$(call install_into,$(@D),torch==2.13.0 hivemind==1.1.12 torchft==0.2.0 'opentelemetry-sdk<1.40' 'grpcio-tools<1.80')
 	@touch $@
 
 # --- maintenance ------------------------------------------------------------------------------------------------------
