@@ -6,6 +6,7 @@ wallet.
 """
 
 import ctypes
+import logging
 import os
 import signal
 import subprocess
@@ -65,6 +66,7 @@ def hide_triton() -> None:
     without a last garbage collection prints hundreds of lines about leaks.
     """
     sys.modules.setdefault("triton", None)  # type: ignore[arg-type]
+    logging.getLogger("torch.utils.flop_counter").setLevel(logging.ERROR)  # or torch warns that Triton is missing
 
 
 def allow_many_open_files() -> None:

@@ -87,3 +87,20 @@ entry.run(app, "program")
         subprocess.check_output([sys.executable, "-c", program], env=os.environ | {"PYTHONPATH": path}).strip()
         == b"None"
     )
+
+
+def test_torch_does_not_warn_of_the_triton_that_a_command_hides() -> None:
+    program = """
+import typer
+from hydra_node.cli.console import entry
+app = typer.Typer()
+@app.command()
+def count():
+    import sys, torch
+    assert "torch.utils.flop_counter" not in sys.modules
+    torch.version.cuda = "13.0"  # only a build for GPUs warns
+    import torch.utils.flop_counter
+entry.run(app, "program")
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
