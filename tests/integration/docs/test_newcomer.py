@@ -104,8 +104,9 @@ def test_first_submission(campaign: str, newcomer: tuple[Path, int]) -> None:
     assert TITLE in run_in(home, *listing).stdout
     shown = run_in(home, *showing[:-1], campaign).stdout
     assert f"title: {TITLE}" in shown and "commit until: " in shown
+    question = f"Submit 50 items for this group only, not to be published, to '{TITLE}'?"
     with run_confirmed(home, [campaign if word == "1" else word for word in submitting], ends=True) as lines:
-        assert_prints(lines, f"Submit 50 items under CC0-1.0 to '{TITLE}'?", "you may go offline")
+        assert_prints(lines, question, "you may go offline")
     assert "revealed" in run_in(home, *looking).stdout
     assert count + 3 <= MAX_SUBMIT_COMMANDS
 
