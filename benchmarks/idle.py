@@ -34,7 +34,7 @@ from harness import past_jobs
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn
 from hydra_node.chain.contracts.plan import Parameters, Profile
 from hydra_node.chain.events.store import DEPTH
-from hydra_node.daemon.duties import Duty, DutyList, DutyRole
+from hydra_node.daemon.duty_list import Duty, DutyList, DutyRole
 from hydra_node.devnet import chains
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import dag

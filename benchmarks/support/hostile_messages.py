@@ -42,7 +42,7 @@ from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.layouts import layout_of
 from hydra_node.chain.events.logs import EventLog
 from hydra_node.chain.finality import HOSTED_CHAIN
-from hydra_node.chain.rpc import greeting, host_connection, transport
+from hydra_node.chain.rpc import greeting, host_connection, http_connection, transport
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.hosted_url import HostAccess
 from hydra_node.devnet import jsonrpc
@@ -383,7 +383,7 @@ async def provider_results(meter: Meter, _folder: Path) -> None:
             return web.Response(body=body)
 
         async with Gateway([web.post("/", answer)]).running("127.0.0.1", 0) as port, meter.measure(len(body)):
-            attempt = partial(transport.HttpEndpoint(f"http://127.0.0.1:{port}").attempt, "eth_call", [])
+            attempt = partial(http_connection.HttpEndpoint(f"http://127.0.0.1:{port}").attempt, "eth_call", [])
             (outcome,) = await asyncio.gather(asyncio.to_thread(attempt, PATIENCE_SECONDS), return_exceptions=True)
         assert isinstance(outcome, HydraError), outcome
 

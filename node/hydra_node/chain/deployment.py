@@ -34,7 +34,10 @@ def chain_name(rpc: Rpc) -> str:
         return str(rpc.chain_id)  # its nodes may have pruned the genesis block
     # A host can copy another chain's ID and genesis block, and would then write into that chain's event store.
     owner = str(rpc.chain_id) if rpc.host_key is None else hosted_url.label_of(rpc.host_key)
-    return f"{owner}-{rpc.w3.eth.get_block(0)['hash'][:4].hex()}"
+    genesis = rpc.block_hash(0)
+    if genesis is None:
+        raise HydraError(f"{rpc.name} does not have the chain's first block", remedy="use another URL")
+    return f"{owner}-{genesis[2:10]}"
 
 
 def _checksummed(field: str, address: str) -> str:

@@ -6,12 +6,10 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-import joblib
 import numpy as np
 
-from hydra_node.client.jobs import Job
-from hydra_node.client.transcribing import model_folder, parse_format, run_resumable
 from hydra_node.collection import parts
 from hydra_node.collection.folder import Collection
 from hydra_node.collection.parts import Part
@@ -21,13 +19,16 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.roles.participant.own_host import readable_collections
-from hydra_node.roles.sponsor import escrow, rounds
-from hydra_node.roles.sponsor.campaigns import continuing, editing, follow
+from hydra_node.roles.sponsor.campaigns import editing
 from hydra_node.roles.sponsor.campaigns.editing import Sentence
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.session.session import Session
 from hydra_node.system import extras
 from hydra_node.system.options import require_type
+
+if TYPE_CHECKING:
+    from hydra_node.client.jobs import Job
+    from hydra_node.roles.sponsor.campaigns.review.submissions import Review
+
 
 MAX_CONSENT_SECONDS = 120
 
@@ -123,9 +124,7 @@ class HostedCollection:
         """Offer the retired sentences with these indices again."""
         editing.restore_sentences(self._collection, indices)
 
-    def reopen(
-        self, *, items: int | None = None, hours: float | None = None, days: int = continuing.DEFAULT_DAYS
-    ) -> None:
+    def reopen(self, *, items: int | None = None, hours: float | None = None, days: int = editing.DEFAULT_DAYS) -> None:
         """Let the collection take uploads for `days` from now, whether it is closed or open.
 
         Args:
@@ -137,10 +136,14 @@ class HostedCollection:
         Raises:
             HydraError: The collection already keeps that many items, or the host has no room for the rest.
         """
+        from hydra_node.roles.sponsor.campaigns import continuing
+
         continuing.reopen(self._session, self._collection, items, hours, days)
 
     def close(self) -> None:
         """Take no more uploads, and have those that have arrived scored. `reopen` undoes it."""
+        from hydra_node.roles.sponsor import escrow, rounds
+
         history = self._session.signer.history
         history.refresh()
         campaign = rounds.current_campaign(history, self._collection)
@@ -150,6 +153,8 @@ class HostedCollection:
 
     def review(self) -> Review:
         """Return a `Review` of the items of all of the collection's campaigns, in which to drop or correct them."""
+        from hydra_node.roles.sponsor.campaigns import follow
+
         return follow.review(self._session, self.number)
 
     def erase_withdrawn(self) -> None:
@@ -173,6 +178,8 @@ class HostedCollection:
         Raises:
             HydraError: The collection is not one of speech, or no recording can be read.
         """
+        from hydra_node.client.transcribing import run_resumable
+
         self._require_speech()
         from hydra_node.transcription.collecting import add_recordings
 
@@ -190,6 +197,11 @@ class HostedCollection:
             model: A finished speech job, or its exported folder.
             threads: The CPU threads that compute. Default: one for each core.
         """
+        import joblib
+
+        from hydra_node.client.jobs import Job
+        from hydra_node.client.transcribing import model_folder, run_resumable
+
         self._require_speech()
         from hydra_node.transcription.collecting import draft_parts
 
@@ -217,6 +229,8 @@ class HostedCollection:
             format: "eaf", "textgrid", "srt", "vtt", "csv" or "txt". A recording that came with an .eaf file always
                 gets a copy of that.
         """
+        from hydra_node.client.transcribing import parse_format
+
         self._require_speech()
         from hydra_node.transcription.corrected import write_transcripts
 

@@ -3,7 +3,6 @@
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from hydra_node.roles.participant import datasets
 from hydra_node.session.session import Session
 
 
@@ -27,6 +26,8 @@ class Dataset:
             out: A new folder that can be published and that `datasets.load_dataset` opens, or a .parquet file.
                 Texts and tables can also be saved as a .csv file.
         """
+        from hydra_node.roles.participant import datasets
+
         return datasets.export(self._session, self.cid, Path(out))
 
     def as_source(self) -> str:

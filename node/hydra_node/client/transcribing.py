@@ -9,12 +9,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import joblib
-
 from hydra_node.client.jobs import Job
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Notice, Topic
-from hydra_node.runner.local_training import run_stoppable
 from hydra_node.session.operation import report_if_canceled
 from hydra_node.system import extras, filesystem, power
 from hydra_node.system.options import require_type
@@ -37,6 +34,8 @@ def request_for(
     files: Sequence[str | Path], out: str | Path, form: str, tiers: Sequence[str], threads: int | None
 ) -> TranscriptionRequest:
     """Return the request for the arguments of `Client.transcribe`. Raises InvalidOptionError."""
+    import joblib
+
     extras.require("sponsor")
     from hydra_node.transcription.archive import TranscriptionRequest
 
@@ -86,6 +85,7 @@ def model_folder(model: Job | str | Path, stack: ExitStack) -> Callable[[], Path
 
 def run_resumable[T](session: Session, work: Callable[[Listener], T]) -> T:
     """Return the result of some long `work` that Ctrl+C stops, and that goes on where it was if it is repeated."""
+    from hydra_node.runner.local_training import run_stoppable
 
     async def run(report: Listener) -> T:
         with report_if_canceled(report, Notice("the same command goes on where it stopped", Topic.INTERRUPTED)):

@@ -252,7 +252,7 @@ class Volunteer:
         """
         session = self._session
         session.reader.history.refresh()
-        from hydra_node.daemon.duties import DutyList  # only now, since without a network it is not needed
+        from hydra_node.daemon.duty_list import DutyList  # only now, since without a network it is not needed
 
         pending = DutyList(WalletNode(session).folder, session.reader, session.address).pending()
         return [f"{duty.role} of job {duty.job}" for duty in pending]

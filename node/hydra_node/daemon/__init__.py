@@ -1,9 +1,9 @@
 """The background process of a wallet's node, which does what the wallet's jobs need and can train in spare time.
 
-Start with `background`, which starts and stops the process, and `__main__`, which is the process. Its `duties` are to
-reveal submitted data, claim rewards and fetch results. `onboarding` makes a computer a volunteer: it stakes, and saves
-the `enrollment` that allows training. `saved_password` lets the process start at login, and `offboarding` undoes all
-that.
+Start with `background`, which starts and stops the process, and `__main__`, which is the process. Its `duties`, which
+`duty_list` finds, are to reveal submitted data, claim rewards and fetch results. `onboarding` makes a computer a
+volunteer: it stakes, and saves the `enrollment` that allows training. `saved_password` lets the process start at login,
+and `offboarding` undoes all that.
 
 `training` starts a trainer, also one in the foreground. Its `governor` applies the owner's limits, a `pause` and the
 `owner_load`, and publishes the trainer's `activity`, from which earnings are estimated. The pause and the activity

@@ -8,29 +8,22 @@ Duties are derived from the chain and are safe to repeat, so a crash loses none.
 import asyncio
 import contextlib
 import logging
-import os
 import time
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, field
-from enum import StrEnum, auto
-from functools import cached_property
-from pathlib import Path
-from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from hydra_node.chain.abi.reverts import TokenRefusedError
-from hydra_node.chain.bindings.events import Committed, JobOpened, TrainerJoined, TrainerLeft
+from hydra_node.chain.bindings.events import TrainerJoined, TrainerLeft
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.poller import Urgency
-from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
-from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.rollbacks import HostRestoredError
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.tx.outbox import TxState
+from hydra_node.daemon.duty_list import Duty, DutyList, DutyRole
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
@@ -45,7 +38,6 @@ from hydra_node.session.config import Config
 from hydra_node.session.recovery import Cause, transient_cause
 from hydra_node.session.registry import Rank, processes
 from hydra_node.system import power
-from hydra_node.system.filesystem import private_directory
 
 log = logging.getLogger(__name__)
 
@@ -61,86 +53,6 @@ HEAD_START = 1 / 3
 That transaction reveals the data, whose hash the first has put on chain. If both processes sent it, gas would be paid
 twice. The time is a fraction of the campaign's voting window, the time allowed for each phase of the validators' vote.
 """
-
-
-class DutyRole(StrEnum):
-    """The part that a wallet plays in a job."""
-
-    SPONSOR = auto()
-    CONTRIBUTOR = auto()
-    TRAINER = auto()
-
-
-class Duty(NamedTuple):
-    """A job that needs background work from a wallet's node, such as claiming pay, and the wallet's role in it."""
-
-    job: int
-    role: DutyRole
-
-
-@dataclass
-class DutyList:
-    """Lists the jobs for which an account's node still has background work to do, according to the chain's events.
-
-    An empty file in the node's data directory marks each job whose work is finished.
-    """
-
-    _folder: Path
-    _client: ChainClient
-    _account: str
-    _unfinished: tuple[object, list[Duty]] = field(default=(None, []), init=False)  # and the history's `changes` then
-
-    @cached_property
-    def _done(self) -> Path:
-        network = f"{chain_name(self._client.rpc)}-{self._client.deployment.fingerprint}"
-        # A host that restores a backup undoes finished duties, and gives the later numbers to other jobs.
-        restores = "".join(f"-{each.lost_hash[-8:]}" for each in self._client.history.rollbacks[-1:])
-        return self._folder / "duties" / f"{network}-{self._account}{restores}"
-
-    def pending(self) -> list[Duty]:
-        """Return the jobs that still need work from this account, with its role in each. Blocking.
-
-        The result is as of the last refresh of the chain's events.
-        """
-        changes = self._client.history.changes
-        seen, duties = self._unfinished
-        if changes != seen:
-            finished = set(os.listdir(self._done)) if self._done.exists() else set()  # noqa: PTH208  paths are slow
-            duties = [duty for duty in self._all() if _marker_name(duty) not in finished]
-        duties = [duty for duty in duties if not self._marker(duty).exists()]
-        self._unfinished = (changes, duties)
-        return duties
-
-    def _all(self) -> list[Duty]:
-        history = self._client.history
-        account = self._account
-        left = Counter(history.job_ids(TrainerLeft, trainer=account))
-        joined = Counter(history.job_ids(TrainerJoined, trainer=account))
-        paid_for = history.fold(_CAMPAIGNS, payer=account)  # a gateway pays for thousands of submissions
-        jobs = {
-            DutyRole.SPONSOR: history.job_ids(JobOpened, sponsor=account),
-            DutyRole.CONTRIBUTOR: [*paid_for, *history.job_ids(Committed, contributor=account)],
-            DutyRole.TRAINER: [job for job in joined if joined[job] > left[job] or self._has_work(job)],
-        }
-        return sorted({Duty(job, role) for role, found in jobs.items() for job in found})
-
-    def finish(self, duty: Duty) -> None:
-        """Record on disk that the work for a job is done, so that `pending` no longer lists it."""
-        private_directory(self._done)
-        self._marker(duty).touch()
-
-    def _has_work(self, job: int) -> bool:
-        return lifecycle.job_state(self._client.history, job).has_work
-
-    def _marker(self, duty: Duty) -> Path:
-        return self._done / _marker_name(duty)
-
-
-_CAMPAIGNS = Fold((Committed,), frozenset[int](), lambda known, new: known | {each.job_id for each in new})
-
-
-def _marker_name(duty: Duty) -> str:
-    return f"{duty.role}-{duty.job}"
 
 
 class DutyRunner:

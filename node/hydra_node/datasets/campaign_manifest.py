@@ -7,7 +7,7 @@ same rows in the same order on every machine.
 
 from collections.abc import Sequence
 from enum import StrEnum, auto
-from typing import Annotated, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, Protocol
 
 import msgspec
 from msgspec import Meta
@@ -20,7 +20,10 @@ from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld import dag, large_nodes
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import require_unixfs
-from hydra_node.ipfs.kubo.client import IpfsClient
+
+if TYPE_CHECKING:
+    from hydra_node.ipfs.kubo.client import IpfsClient
+
 
 MAX_GROUP_NAME = 300
 _FORMAT = "hydra-dataset-2"

@@ -10,6 +10,7 @@ import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 from cryptography.exceptions import InvalidTag
@@ -20,8 +21,11 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.system import filesystem
+
+if TYPE_CHECKING:
+    from hydra_node.ipfs.kubo.client import IpfsClient
+
 
 _START = b"\xa1\x65boxes"
 _KEY_BYTES, _LENGTH_BYTES, _NONCE = 32, 8, bytes(12)

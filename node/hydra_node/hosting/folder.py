@@ -24,7 +24,7 @@ import hmac
 import re
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 from msgspec import Meta
@@ -32,13 +32,16 @@ from msgspec import Meta
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.hosted_url import HostAccess
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.collection.folder import Collections
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.p2p.address import is_name, is_unicast_ip, parse_listen
 from hydra_node.p2p.identity import Identity
 from hydra_node.session.own_host import KEY_FILE, PROCESS_FILE
 from hydra_node.system import filesystem
 from hydra_node.system.options import COMMON, Flag, Options
+
+if TYPE_CHECKING:
+    from hydra_node.collection.folder import Collections
+
 
 LOOPBACK = "127.0.0.1"
 TAB_LEDGERS = "page/nodes/*/*/ledgers/*.sqlite"
@@ -103,12 +106,18 @@ class HostFolder:
         self.chains_file = path / "chains.json"
         self.former_chains = path / "former"
         self.translation_file = path / "translation.json"
-        self.collections = Collections(path)
         self.run_folder = path / "run"
         self.log_file = self.run_folder / "host.log"
         self.record_file = path / PROCESS_FILE  # the host's process, and why it has failed
         self.forwarding_file = self.run_folder / "forwarding"  # the port to which the page forwards WebSockets
         self.organizer_file = self.run_folder / "organizer.json"  # the organizer's page: its process and secret link
+
+    @property
+    def collections(self) -> Collections:
+        """What people have given to the network."""
+        from hydra_node.collection.folder import Collections  # imports NumPy and Pillow
+
+        return Collections(self.path)
 
     def exists(self) -> bool:
         """Return whether the directory holds a network."""

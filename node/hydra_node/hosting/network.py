@@ -21,28 +21,22 @@ from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.wallet.keystore import check_name
 from hydra_node.client.client import Client
 from hydra_node.daemon import background, volunteer_folder
-from hydra_node.daemon.onboarding import restart_if_host_moves
 from hydra_node.devnet.services import environment_for
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy
 from hydra_node.gateway.pay.ledger import BrowserLedger
 from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.translation import Translation
-from hydra_node.hosting import cancellation, migration, operator_api, reach, sharing
+from hydra_node.hosting import cancellation, operator_api, reach
 from hydra_node.hosting.folder import LOOPBACK, TAB_LEDGERS, HostFolder, HostOptions
 from hydra_node.hosting.members import HostInvitation, HostService, MemberBook
 from hydra_node.hosting.operator_api import HostState
-from hydra_node.hosting.recovery.backups import restore_backup, write_backup
 from hydra_node.hosting.recovery.chain_record import ChainRecord, Credits
-from hydra_node.hosting.recovery.replacement import ON_REQUEST, load_record, prepare_chain, refuse_newer
 from hydra_node.hosting.treasury import OPERATOR
-from hydra_node.hosting.upkeep import awaits_scores, erase_withdrawn, tidy_collections
 from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.p2p.identity import Identity
-from hydra_node.roles.participant import membership, networks
 from hydra_node.roles.participant.computers import ComputerState, describe_computers
 from hydra_node.roles.participant.join_link import InvitationLink
-from hydra_node.roles.participant.own_host import awaits_migration
 from hydra_node.roles.sponsor.jobs.stopped import list_stopped_jobs
 from hydra_node.session import config as settings
 from hydra_node.session.own_host import HOST_FOLDER
@@ -210,6 +204,9 @@ class HostedNetwork:
         Raises:
             HydraError: An option is invalid, a port is taken, or the client's home uses another network.
         """
+        from hydra_node.daemon.onboarding import restart_if_host_moves
+        from hydra_node.hosting.recovery.replacement import refuse_newer
+
         session, folder = self._session, self._folder
         replace(HostOptions(), **options)  # checks them before anything changes
         words = None if translation is None else Translation.load(Path(translation))
@@ -414,6 +411,12 @@ class HostedNetwork:
         The file holds voices and keys without encryption, and whoever restores it is the owner. It has no chain, so a
         job that is running does not go on after a restore.
         """
+        from hydra_node.hosting import migration
+        from hydra_node.hosting.recovery.backups import write_backup
+        from hydra_node.hosting.recovery.replacement import load_record, refuse_newer
+        from hydra_node.hosting.upkeep import tidy_collections
+        from hydra_node.roles.participant.own_host import awaits_migration
+
         path = Path(file).absolute()
         self._require_network()
         if path.exists():
@@ -514,6 +517,8 @@ class HostedNetwork:
         Raises:
             HydraError: The host keeps no speech model of that job.
         """
+        from hydra_node.hosting import sharing
+
         self._require_running()
         sharing.share(self._folder, job)
 
@@ -524,6 +529,8 @@ class HostedNetwork:
     # Starting
 
     def _restore(self, file: Path) -> None:
+        from hydra_node.hosting.recovery.backups import restore_backup
+
         was_running = supervisor.stop(self._folder.record_file)
         try:
             is_merged = restore_backup(file, self._folder, self._session.report)
@@ -540,6 +547,10 @@ class HostedNetwork:
 
     def _repair(self, *, new_chain: bool) -> None:
         """Migrate an earlier release's files, unless the host runs, and delete the owner's damaged databases."""
+        from hydra_node.hosting import migration
+        from hydra_node.hosting.recovery.replacement import ON_REQUEST, prepare_chain
+        from hydra_node.roles.participant.own_host import awaits_migration
+
         folder, home = self._folder, self._session.config.home
         if not folder.exists():
             return
@@ -579,6 +590,8 @@ class HostedNetwork:
 
     def _finish_withdrawals(self) -> None:
         """Erase what was withdrawn since the running host last did so, or it would stay until the next start."""
+        from hydra_node.hosting.upkeep import awaits_scores, erase_withdrawn, tidy_collections
+
         if not any(self._folder.collections.set_aside.glob("*/*")):
             return
         try:
@@ -599,6 +612,8 @@ class HostedNetwork:
 
     def _require_free_home(self) -> None:
         """Raise HydraError, before anything has started, if the owner could not join."""
+        from hydra_node.roles.participant import networks
+
         check_name(self._session.wallet_name)
         try:
             networks.check_can_join_host(self._session, replace=self.is_own)
@@ -652,6 +667,8 @@ class HostedNetwork:
             self._session.note(f"the host starts again {when}; to end that: hydra-node host stop")
 
     def _join(self, state: HostState) -> None:
+        from hydra_node.roles.participant import membership, networks
+
         session, host_key = self._session, self._folder.identity().public_key
         # The owner's key follows from the host's, so that a backup restores both, and the owner keeps their jobs.
         session.member_keys(host_key).create(session.wallet_name, self._folder.secret("wallet/owner"))

@@ -22,7 +22,6 @@ from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.nat.port_mapping import PortMapping
 from hydra_node.p2p.transport.probe import probe
 from hydra_node.system import autostart
-from hydra_node.system.routes import mdns, websocket
 
 PROXY_SECONDS = 6.0
 CERTIFICATE_SECONDS = 90.0
@@ -97,6 +96,8 @@ def page_url(folder: HostFolder, *, by_name: bool = True) -> str:
     In a local network, it has the host's `.local` name, which outlasts a change of address. Some phones cannot resolve
     that, and need the URL that is not `by_name`. With a proxy or a public address, both are the same.
     """
+    from hydra_node.system.routes import mdns
+
     options = folder.options()
     if options.proxy_url:
         return options.proxy_url.removesuffix("/").removesuffix(":443")  # as browsers name it in a request
@@ -128,6 +129,7 @@ def await_proxy(folder: HostFolder, note: Callable[[str], None]) -> None:
     This returns at once if the host has no proxy, or if the proxy fails in a way that waiting cannot cure.
     `check_proxy` reports any failure that remains.
     """
+    from hydra_node.system.routes import websocket
 
     def is_pending() -> bool:  # until then, Caddy refuses a handshake, and Tailscale keeps it waiting
         return isinstance(_call_through_proxy(folder), websocket.NoCertificateError | TimeoutError)

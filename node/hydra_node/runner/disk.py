@@ -11,16 +11,18 @@ from pathlib import Path
 from typing import NamedTuple, Self
 
 from hydra_node.chain.events.store import EventStore
-from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import NotPinnedError, StorageError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from hydra_node.ipfs.kubo.store_client import StoreClient
-from hydra_node.runner import kept_weights
 from hydra_node.system import filesystem
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from hydra_node.compute.spec import TrainingSpec
+
 
 GRACE_SECONDS = 600.0  # for blocks that another download has not pinned yet
 _INPUT_TAG = re.compile("training/([0-9]+)/")
@@ -92,6 +94,8 @@ def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
 
     Samples that contributors gave are deleted at once, since this node would not learn of their withdrawal. Blocking.
     """
+    from hydra_node.runner import kept_weights
+
     kept_weights.release_if_damaged(store)
     for pin in store.pins():
         name, content = tags.read(store, pin)
@@ -106,6 +110,8 @@ def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
 
 
 def _has_contributors(store: BlockStore, content: Cid) -> bool:
+    from hydra_node.ipfs.kubo.store_client import StoreClient
+
     from hydra_node.datasets.sharded import open_dataset
 
     try:
@@ -125,6 +131,8 @@ def require_room(store: BlockStore, needed: int, inputs: StoredInputs | None = N
     Raises:
         HydraError: There is not enough room even so.
     """
+    from hydra_node.runner import kept_weights
+
     with contextlib.suppress(HydraError):
         _check_room(store, needed, inputs)
         return
@@ -165,6 +173,8 @@ def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
     Its frozen weights stay until another job's replace them, or their room is needed. Blocking, and safe to repeat
     after a crash.
     """
+    from hydra_node.runner import kept_weights
+
     folder = training / f"job-{job_id}"
     kept_weights.keep(store, job_id)
     tags.discard(store, lambda name: name.startswith(f"training/{job_id}/"))

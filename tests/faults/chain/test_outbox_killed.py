@@ -35,7 +35,7 @@ WEI_FOR_GAS = 10**16
 
 # Fork from a preloaded process; otherwise imports would dominate the run time of hundreds of processes.
 FORKS = multiprocessing.get_context("forkserver")
-FORKS.set_forkserver_preload(["hydra_node.chain.rpc.provider", pay.__module__])
+FORKS.set_forkserver_preload(["hydra_node.chain.rpc.web3_adapter", pay.__module__])
 
 
 @pytest.fixture(scope="module", params=["embedded", "anvil"])

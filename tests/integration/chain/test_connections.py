@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 import psutil
 
-from hydra_node.chain.rpc.transport import HttpEndpoint
+from hydra_node.chain.rpc.http_connection import HttpEndpoint
 from tests.support.chain.fault_proxy import FaultProxy, Plan
 from tests.support.chain.faults import Reply, instead
 

@@ -23,7 +23,7 @@ from hydra_node.chain.rpc.errors import (
     RpcUnavailableError,
     WrongChainError,
 )
-from hydra_node.chain.rpc.transport import HttpEndpoint
+from hydra_node.chain.rpc.http_connection import HttpEndpoint
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
@@ -196,7 +196,7 @@ def test_wrong_chain_id_is_rejected(chain: LocalChain) -> None:
 
 def test_credentials_are_not_logged_at_debug_level(caplog: pytest.LogCaptureFixture) -> None:
     with server([(503, b""), answer(GOOD)]) as (url, _), caplog.at_level("DEBUG"):
-        assert Rpc(url.replace("//", "//user:secret@")).chain_id == 1337
+        assert Rpc(url.replace("//", "//user:secret@")).w3.eth.chain_id == 1337
     assert "eth_chainId" in caplog.text
     assert "secret" not in caplog.text
 

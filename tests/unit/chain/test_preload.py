@@ -38,7 +38,7 @@ def test_pairings_are_not_computed_and_the_recursion_limit_is_kept() -> None:
 
 @pytest.mark.slow
 def test_nested_input_is_survived_if_web3_was_imported_first() -> None:
-    run("import web3, hydra_node.chain.rpc.provider", PARSE_NESTED)
+    run("import web3, hydra_node.chain.rpc.web3_adapter", PARSE_NESTED)
 
 
 @pytest.mark.slow
@@ -51,4 +51,14 @@ def test_bls_keystores_still_work() -> None:
         "assert stored['pubkey'] == bls.G2ProofOfPossession.SkToPk(7).hex()",
         "assert keyfile.curve_order == bls12_381.curve_order",
         PARSE_NESTED,
+    )
+
+
+def test_reading_a_chain_imports_neither_web3_nor_eth_account() -> None:
+    run(
+        "import sys, hydra_node.chain.contracts.client",
+        "from hydra_node.chain.rpc.client import Rpc",
+        "rpc = Rpc('http://127.0.0.1:1')",
+        "assert not {'web3', 'eth_account'} & sys.modules.keys()",
+        "assert rpc.w3.eth and 'web3' in sys.modules",
     )

@@ -15,6 +15,7 @@ from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx.outbox import TxState
 from hydra_node.daemon import duties as module
+from hydra_node.daemon import duty_list
 from hydra_node.daemon.duties import DEVNET_GRACE_SECONDS, DutyRunner, is_finished
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.tasks import TaskOwner
@@ -28,7 +29,7 @@ from tests.unit.daemon.test_sharing import eventually
 def client(monkeypatch: pytest.MonkeyPatch) -> MagicMock:
     """A devnet on which the wallet has sponsored campaign 7, which has ended."""
     monkeypatch.setattr(module, "TICK_SECONDS", 0.04)  # on Windows, a timeout below 16 ms expires at once
-    monkeypatch.setattr(module, "chain_name", lambda _rpc: "devnet")
+    monkeypatch.setattr(duty_list, "chain_name", lambda _rpc: "devnet")
     monkeypatch.setattr(lifecycle, "job_state", lambda *_: SimpleNamespace(ended_at=1, kind=Kind.CAMPAIGN))
     client = MagicMock(deployment=SimpleNamespace(chain_id=1337, fingerprint="f"))
     client.poller = fast_poller(client.history.refresh)

@@ -20,7 +20,7 @@ from hydra_node.chain.enums import Kind, State
 from hydra_node.chain.events import store
 from hydra_node.chain.events.archive import INDEXES, Archive
 from hydra_node.chain.events.logs import LogDecoder, LogRecord
-from hydra_node.daemon.duties import DutyList
+from hydra_node.daemon.duty_list import DutyList
 from hydra_node.gateway.data import budget
 from hydra_node.gateway.data import relayer as module
 from hydra_node.gateway.data.budget import BudgetedRelayer, ResourceAmounts

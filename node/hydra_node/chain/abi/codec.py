@@ -1,13 +1,14 @@
 """Encode contract calls, and convert decoded ABI values to the Python types in `chain.bindings` and `chain.enums`."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping, Sequence
 from functools import cache, lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any, cast
 
 from eth_abi.abi import encode, is_encodable
+from eth_abi.codec import ABICodec
+from eth_abi.decoding import StringDecoder
+from eth_abi.registry import registry
 from eth_hash.auto import keccak
 from eth_utils.abi import collapse_if_tuple, function_abi_to_4byte_selector
 from eth_utils.address import to_checksum_address
@@ -16,9 +17,6 @@ from hydra_node.chain.abi.artifacts import array_element, load, type_name
 from hydra_node.chain.bindings import structs
 from hydra_node.chain.enums import ENUMS
 from hydra_node.errors import HydraError
-
-if TYPE_CHECKING:
-    from web3 import Web3
 
 
 @lru_cache(4096)
@@ -31,11 +29,15 @@ def _checksummed(address: str) -> str:
 
 
 @cache
-def offline_web3() -> Web3:
-    """Return a shared `Web3` instance without a connection, for use of its ABI encoder and decoder."""
-    from hydra_node.chain.rpc.provider import create_web3
+def lenient_codec() -> ABICodec:
+    """Return an ABI encoder and decoder that accepts any bytes as a string.
 
-    return create_web3()
+    Solidity does not validate UTF-8, so with strict decoding anyone could emit a log that stops every reader.
+    """
+    lenient = cast(Any, registry).copy()
+    lenient.unregister_decoder("string")
+    lenient.register_decoder("string", cast(Any, StringDecoder)(handle_string_errors="backslashreplace"))
+    return ABICodec(lenient)
 
 
 def encode_call(contract: str, function: str, args: Sequence[Any]) -> bytes:

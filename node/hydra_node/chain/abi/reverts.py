@@ -13,7 +13,7 @@ from eth_abi.exceptions import DecodingError
 from eth_utils.abi import function_abi_to_4byte_selector, get_abi_input_types
 
 from hydra_node.chain.abi.artifacts import load, names
-from hydra_node.chain.abi.codec import from_abi, offline_web3
+from hydra_node.chain.abi.codec import from_abi, lenient_codec
 from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import REVERTED, RpcError
@@ -167,7 +167,7 @@ def decode_revert(call: str, data: bytes, message: str = "", *, transaction: str
         return RevertedError(call, name, {}, " ".join(reason.split())[:300], transaction=transaction)
     name = error["name"]
     try:
-        values = offline_web3().codec.decode(get_abi_input_types(error), data[4:])
+        values = lenient_codec().decode(get_abi_input_types(error), data[4:])
     except DecodingError, OverflowError, UnicodeDecodeError:
         return RevertedError(
             call, name, {}, f"{split_words(name)}, with undecodable arguments", transaction=transaction

@@ -8,7 +8,7 @@ from eth_utils.abi import collapse_if_tuple
 from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.artifacts import load
-from hydra_node.chain.abi.codec import encode_call, from_abi, offline_web3
+from hydra_node.chain.abi.codec import encode_call, from_abi, lenient_codec
 from hydra_node.chain.abi.reverts import decode_revert, explain_reverts, revert_data
 from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.client import Rpc
@@ -91,7 +91,7 @@ class Contract:
         try:
             # Not through web3.py's contracts, which take seconds for each megabyte that a host answers.
             data = bytes.fromhex(self._rpc.request("eth_call", call, "latest")[2:])
-            result = offline_web3().codec.decode([collapse_if_tuple(each) for each in outputs], data)
+            result = lenient_codec().decode([collapse_if_tuple(each) for each in outputs], data)
         except RpcError as error:
             reason = revert_data(error)
             if reason is None:

@@ -8,7 +8,6 @@ from hydra_node.chain.abi.reverts import revert_data
 from hydra_node.chain.amounts import SYMBOL, Currency
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
-from hydra_node.chain.wallet.signatures import domain_separator
 from hydra_node.errors import HydraError
 
 MAX_DECIMALS = 36
@@ -56,6 +55,8 @@ def read_text(rpc: Rpc, token: str, function: str) -> str:
 
 def read_permit_domain(rpc: Rpc, token: str) -> dict[str, str | int] | None:
     """Return the EIP-712 domain of the permits (EIP-2612) of the ERC-20 at `token`, or None if it has none."""
+    from hydra_node.chain.wallet.signatures import domain_separator
+
     separator, name = _ask(rpc, token, "DOMAIN_SEPARATOR"), read_text(rpc, token, "name")
     candidates: list[dict[str, str | int]] = [
         {"name": name, "version": version, "chainId": rpc.chain_id, "verifyingContract": token}

@@ -9,7 +9,7 @@ from eth_abi.exceptions import EncodingError
 from eth_utils.abi import collapse_if_tuple, event_abi_to_log_topic
 
 from hydra_node.chain.abi import artifacts
-from hydra_node.chain.abi.codec import from_abi, offline_web3
+from hydra_node.chain.abi.codec import from_abi, lenient_codec
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.base import ContractEvent
 
@@ -50,7 +50,7 @@ class EventLayout:
         if param is None or not param["type"].startswith(_SINGLE_WORDS) or param["type"].endswith("]"):
             return None
         try:
-            return offline_web3().codec.encode([param["type"]], [value]).hex()
+            return lenient_codec().encode([param["type"]], [value]).hex()
         except EncodingError:  # a stranger can ask about any job number
             return "?" * 64
 
@@ -58,7 +58,7 @@ class EventLayout:
 def _decode(params: dict[str, Any], encoded: bytes) -> dict[str, Any]:
     if not params:
         return {}
-    values = offline_web3().codec.decode([collapse_if_tuple(each) for each in params.values()], encoded)
+    values = lenient_codec().decode([collapse_if_tuple(each) for each in params.values()], encoded)
     return {name: from_abi(param, value) for (name, param), value in zip(params.items(), values, strict=True)}
 
 

@@ -318,8 +318,7 @@ class EventLog:
 
     def block_hash(self, number: int) -> str | None:
         """Request the hash of the block with this `number`, in hex. Return None if the chain has no such block yet."""
-        block = self._rpc.find_block(number)
-        return None if block is None else block["hash"].to_0x_hex()
+        return self._rpc.block_hash(number)
 
     def event(self, record: LogRecord) -> ContractEvent | None:
         """Decode one raw log into its event, or return None if Hydra has no class for that event."""

@@ -1,15 +1,17 @@
-"""The connection to a chain. web3.py is slow to import, so it is loaded when the first `Rpc` is created."""
+"""The connection to a chain. web3.py is slow to import, so it is loaded only when `Rpc.w3` is used."""
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.errors import WrongChainError
-from hydra_node.chain.rpc.schema import FullBlock, parse_full_block
+from hydra_node.chain.rpc.schema import FullBlock, parse_full_block, parse_result, to_int
 
 if TYPE_CHECKING:
+    from web3 import Web3
     from web3.types import BlockData, BlockIdentifier
 
 RETRY_SECONDS = 30.0
@@ -31,8 +33,6 @@ class Rpc:
         name: The URLs without credentials, paths and queries.
         host_key: The public key that authenticates a hosted network's answers. It is None for any other endpoint.
         outages: The retry policy, which starts with a patience of `retry_timeout`.
-        w3: The `Web3` instance. Its requests raise the same errors as `request`. Its blocks and receipts contain only
-            the fields that Hydra reads; `request` returns them in full.
 
     Raises:
         HydraError: A URL is malformed.
@@ -41,7 +41,7 @@ class Rpc:
     def __init__(
         self, url: str, *, chain_id: int | None = None, retry_timeout: float = RETRY_SECONDS, timeout: float = 20.0
     ) -> None:
-        from hydra_node.chain.rpc.provider import FailoverProvider, create_web3
+        from hydra_node.chain.rpc.provider import FailoverProvider
 
         self.host_key = hosted_url.key_in(url)
         self._provider = FailoverProvider(url, chain_id, retry_timeout, timeout)
@@ -49,10 +49,19 @@ class Rpc:
         self.outages = self._provider.outages
         self._expected = chain_id
         self._chain_id: int | None = None
-        self.w3 = create_web3(self._provider)
 
     def __repr__(self) -> str:
         return f"Rpc({self._provider.name!r})"
+
+    @cached_property
+    def w3(self) -> Web3:
+        """The `Web3` instance. Its requests raise the same errors as `request`.
+
+        Its blocks and receipts contain only the fields that Hydra reads; `request` returns them in full.
+        """
+        from hydra_node.chain.rpc.web3_adapter import create_web3
+
+        return create_web3(self._provider)
 
     @property
     def chain_id(self) -> int:
@@ -63,7 +72,7 @@ class Rpc:
 
     def check_chain(self, expected: int | None) -> int:
         """Fetch and return the chain ID. Raises `WrongChainError` if `expected` is given and differs."""
-        reported = self.w3.eth.chain_id
+        reported = to_int(self.request("eth_chainId"))
         if expected is not None and reported != expected:
             raise WrongChainError(
                 f"{self._provider.name} serves chain {reported}", expected=f"chain {expected}", remedy="use another URL"
@@ -90,12 +99,19 @@ class Rpc:
 
     def find_block(self, identifier: BlockIdentifier) -> BlockData | None:
         """Return the block with this number, hash or tag, or None if the node does not have it."""
+        eth = self.w3.eth  # first, since web3.py must be imported after `chain.preload`
         from web3.exceptions import BlockNotFound
 
         try:
-            return self.w3.eth.get_block(identifier)
+            return eth.get_block(identifier)
         except BlockNotFound:
             return None
+
+    def block_hash(self, number: int) -> str | None:
+        """Return the hash of the block with this `number`, in hex, or None if the node does not have it."""
+        method = "eth_getBlockByNumber"
+        block = parse_result(method, (), self.request(method, hex(number), False))
+        return block["hash"].lower() if block else None
 
     def find_full_block(self, number: int) -> FullBlock | None:
         """Return the block `number` with each transaction's sender and nonce, or None if the node lacks it."""
@@ -116,4 +132,4 @@ class Rpc:
             RpcUnavailableError: No endpoint responded in time.
             WrongChainError: There are several endpoints and all serve other chains.
         """
-        return self._provider.make_request(method, params)["result"]
+        return self._provider.make_request(method, params)

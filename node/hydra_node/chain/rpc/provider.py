@@ -1,4 +1,4 @@
-"""A web3.py provider that retries requests, fails over between endpoints, and refuses answers from lagging nodes.
+"""Retry JSON-RPC requests, fail over between endpoints, and refuse answers from lagging nodes.
 
 Only a well-formed result or a definite error ends a request. After anything else, it moves to the next endpoint or is
 retried; see `RetryPolicy`. The timeout starts short and grows quickly: a lost request is retried soon, but a slow node
@@ -21,27 +21,15 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, cast
-
-import hydra_node.chain.preload
-
-from eth_abi.codec import ABICodec
-from eth_abi.decoding import StringDecoder
-from eth_abi.registry import registry
-from web3 import Web3
-from web3.eth import Eth
-from web3.method import Method
-from web3.middleware import FormattingMiddlewareBuilder
-from web3.providers import BaseProvider, JSONBaseProvider
-from web3.types import BlockData, BlockIdentifier, RPCEndpoint, RPCResponse
+from typing import Any
 
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.chain.rpc.errors import REVERTED, NoResponseError, RpcError, RpcUnavailableError, WrongChainError
 from hydra_node.chain.rpc.host_connection import HostEndpoint
 from hydra_node.chain.rpc.retry import CHECK_THE_NODE, WAIT_FOR_THE_HOST, RetryPolicy
-from hydra_node.chain.rpc.schema import RESULTS, STATE_READS, parse_result, to_int
-from hydra_node.chain.rpc.transport import HttpEndpoint, RpcEndpoint
+from hydra_node.chain.rpc.schema import RESULTS, STATE_READS, to_int
+from hydra_node.chain.rpc.transport import RpcEndpoint
 
 log = logging.getLogger(__name__)
 
@@ -271,42 +259,6 @@ def _view(ask: Ask, call: dict[str, str], head: Any) -> str:
 INITIAL_TIMEOUT = 2.0
 SEND = "eth_sendRawTransaction"
 _TIMEOUT_FACTOR = 4.0
-_HASH_DIGITS = 64
-
-
-class _ThreadSafeEth(Eth):
-    """Names the RPC method of `get_block` itself.
-
-    web3.py stores its choice between the two methods on an object that all threads share, so one thread could send a
-    hash with another's method. Its filters, and its lookups of uncles and transactions by block, have the same race.
-    Hydra uses none of them.
-    """
-
-    _by_hash: Method[Callable[..., BlockData]] = Method(RPCEndpoint("eth_getBlockByHash"))
-    _by_number: Method[Callable[..., BlockData]] = Method(RPCEndpoint("eth_getBlockByNumber"))
-
-    def get_block(self, block_identifier: BlockIdentifier, full_transactions: bool = False) -> BlockData:
-        is_written_hash = isinstance(block_identifier, str) and len(block_identifier.removeprefix("0x")) == _HASH_DIGITS
-        if is_written_hash or isinstance(block_identifier, bytes):
-            return self._by_hash(block_identifier, full_transactions)
-        return self._by_number(block_identifier, full_transactions)
-
-
-def create_web3(provider: BaseProvider | None = None) -> Web3:
-    """Return a `Web3` for a `provider`, without ENS or the default middleware, which add requests.
-
-    Without a provider, the instance can only encode and decode.
-    """
-    formatters = {method: partial(parse_result, method, ()) for method in RESULTS}
-    middleware = FormattingMiddlewareBuilder.build(result_formatters=formatters)
-    w3 = Web3(provider or BaseProvider(), middleware=[middleware], ens=cast(Any, None))
-    w3.eth = _ThreadSafeEth(w3)
-    # Solidity does not validate UTF-8, so with strict decoding anyone could emit a log that stops every reader.
-    lenient = cast(Any, registry).copy()
-    lenient.unregister_decoder("string")
-    lenient.register_decoder("string", cast(Any, StringDecoder)(handle_string_errors="backslashreplace"))
-    w3.codec = ABICodec(lenient)
-    return w3
 
 
 @dataclass(slots=True)
@@ -333,19 +285,21 @@ class _Request:
         return is_optional or may_be_pruned or not self.is_repeatable
 
 
-class FailoverProvider(JSONBaseProvider):
-    """A thread-safe web3.py provider that retries each request, and switches to another endpoint when one fails.
+class FailoverProvider:
+    """A thread-safe JSON-RPC client that retries each request, and switches to another endpoint when one fails.
 
     See `Rpc` for the arguments and errors.
     """
 
-    global_ccip_read_enabled = False  # a contract must not make this process fetch URLs (EIP-3668)
-
     def __init__(self, url: str, chain_id: int | None, retry_timeout: float, timeout: float) -> None:
-        super().__init__()
         urls = dict.fromkeys(part.strip() for part in url.split(",") if part.strip()) or [url]
-        access = hosted_url.access_in(url)
-        self._http: list[RpcEndpoint] = [HostEndpoint(access)] if access else [HttpEndpoint(each) for each in urls]
+        self._http: list[RpcEndpoint]
+        if access := hosted_url.access_in(url):
+            self._http = [HostEndpoint(access)]
+        else:
+            from hydra_node.chain.rpc.http_connection import HttpEndpoint  # imports requests
+
+            self._http = [HttpEndpoint(each) for each in urls]
         self.name = ", ".join(endpoint.name for endpoint in self._http)
         self.outages = RetryPolicy(self.name, retry_timeout, WAIT_FOR_THE_HOST if access else CHECK_THE_NODE)
         self.freshness = MonotonicReads()
@@ -355,8 +309,8 @@ class FailoverProvider(JSONBaseProvider):
         self._lock = threading.Lock()
         self._endpoints = EndpointPool.create(len(urls), chain_id)
 
-    def make_request(self, method: str, params: Any) -> RPCResponse:
-        """Send a JSON-RPC request, retrying and failing over until an endpoint answers, and return the response.
+    def make_request(self, method: str, params: Any) -> Any:
+        """Send a JSON-RPC request, retrying and failing over until an endpoint answers, and return the result.
 
         Raises:
             RpcError: A node gave a definite error. Its revert data is kept intact.
@@ -367,7 +321,7 @@ class FailoverProvider(JSONBaseProvider):
         runs_code = method in ("eth_call", "eth_estimateGas")
         if runs_code or not request.is_repeatable:
             request.timeout *= _TIMEOUT_FACTOR
-        return {"jsonrpc": "2.0", "id": 0, "result": self.outages.retry(partial(self._try_endpoints, request))}
+        return self.outages.retry(partial(self._try_endpoints, request))
 
     def _try_endpoints(self, request: _Request) -> Any:
         """Try the preferred endpoint, then those that are not in cooldown. Raises `NoResponseError`."""

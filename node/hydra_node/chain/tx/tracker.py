@@ -156,12 +156,13 @@ class Tracker:
 
     def _find_receipt(self, entry: OutboxEntry) -> TxReceipt | None:
         """Return the receipt of whichever attempt was mined, or None."""
+        eth = self._rpc.w3.eth  # first, since web3.py must be imported after `chain.preload`
         from web3.exceptions import TransactionNotFound
 
         # A replacement does not withdraw earlier attempts: a block producer may have seen only one of those.
         for attempt in reversed(entry.attempts):
             with contextlib.suppress(TransactionNotFound):
-                return self._rpc.w3.eth.get_transaction_receipt(Hash32(attempt.tx_hash))
+                return eth.get_transaction_receipt(Hash32(attempt.tx_hash))
         return None
 
     def _record(self, entry: OutboxEntry, mined: TxReceipt) -> Receipt | None:

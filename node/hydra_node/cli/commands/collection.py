@@ -12,8 +12,7 @@ from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.collection.texts import TextState
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.roles.sponsor.campaigns.continuing import DEFAULT_DAYS
-from hydra_node.roles.sponsor.campaigns.editing import Sentence
+from hydra_node.roles.sponsor.campaigns.editing import DEFAULT_DAYS, Sentence
 from hydra_node.system.terminal import pluralize
 
 NumberArgument = Annotated[int, typer.Argument(min=1, help="The collection's number.")]

@@ -4,7 +4,6 @@ from dataclasses import asdict, fields
 from pathlib import Path
 from typing import Annotated, Any
 
-import segno
 import typer
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
@@ -186,6 +185,8 @@ def _show_status(output: Output, found: HostStatus, lines: list[str]) -> None:
 
 
 def _show_invitation(output: Output, invitation: InvitationLinks, by_address: bool) -> None:
+    import segno
+
     page_link = invitation.page_link_by_address if by_address else invitation.page_link
     lines = [f"Up to {invitation.places_left} people scan this code, which admits no computer: {page_link}"]
     if invitation.has_own_certificate:

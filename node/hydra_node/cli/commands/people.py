@@ -3,7 +3,6 @@
 from dataclasses import astuple, fields
 from typing import Annotated
 
-import segno
 import typer
 
 from hydra_node.cli.console.output import Output
@@ -53,6 +52,8 @@ def link(
 
     Example: hydra-node people link Ada --replace
     """
+    import segno
+
     url = HostedNetwork(client).person_link(name, replace=replace, by_address=by_address)
     output.event("person_link", f"show this only to that person: {url}", link=url)
     if not output.as_json:

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hydra_node.chain.abi.artifacts import load, names, type_name
-from hydra_node.chain.abi.codec import encode_call, from_abi, offline_web3, to_abi
+from hydra_node.chain.abi.codec import encode_call, from_abi, lenient_codec, to_abi
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.generated import HydraToken
 from hydra_node.chain.enums import ENUMS, Kind, Role, State
@@ -22,7 +22,7 @@ uint32 = st.integers(0, 2**32 - 1)
 
 def round_trip(contract: str, function: str, args: list[Any]) -> list[Any]:
     abi = load(contract).function(function)
-    values = offline_web3().codec.decode(get_abi_input_types(abi), encode_call(contract, function, args)[4:])
+    values = lenient_codec().decode(get_abi_input_types(abi), encode_call(contract, function, args)[4:])
     return list(map(from_abi, abi["inputs"], values, strict=True))
 
 
@@ -91,7 +91,7 @@ def test_invalid_return_data_raises() -> None:
 def test_invalid_utf8_is_decoded_leniently() -> None:
     """Solidity accepts any bytes as a string, so one malformed CID must not break every reader."""
     data = encode(["bytes", "uint256"], [b"\xff\xfe cid", 7])
-    text, number = offline_web3().codec.decode(["string", "uint256"], data)
+    text, number = lenient_codec().decode(["string", "uint256"], data)
     assert token_returning(data).view("name") == text
     assert "cid" in text
     assert number == 7

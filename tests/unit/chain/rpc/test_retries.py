@@ -7,7 +7,7 @@ import pytest
 from hydra_node.chain.rpc import retry
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError, RpcUnavailableError
-from hydra_node.chain.rpc.transport import HttpEndpoint
+from hydra_node.chain.rpc.http_connection import HttpEndpoint
 
 
 class Clock:

@@ -21,9 +21,8 @@ def test_interleaved_block_requests_keep_their_own_method(monkeypatch: pytest.Mo
             rpc.find_block(waiting.pop())
         return read_name(method)
 
-    def record(_: FailoverProvider, method: str, params: Any) -> dict[str, Any]:
+    def record(_: FailoverProvider, method: str, params: Any) -> None:
         requests.append((method, params[0]))
-        return {"jsonrpc": "2.0", "id": 0, "result": None}
 
     monkeypatch.setattr(Method, "method_selector_fn", property(switch_threads))
     monkeypatch.setattr(FailoverProvider, "make_request", record)

@@ -105,6 +105,8 @@ SLOW_LIBRARIES = {"torch", "transformers", "sklearn", "web3"}
         ("config show", {"numpy", "eth_account", "aiohttp"}),
         ("data list", {"pyarrow", "aiohttp", "ipfshttpclient"}),
         ("campaign create", {"pyarrow", "aiohttp", "ipfshttpclient"}),
+        ("host status", {"numpy", "aiohttp", "eth_account", "requests"}),
+        ("collection list", {"numba", "pyarrow", "aiohttp", "eth_account", "requests"}),
         ("stake-and-train", set()),
     ],
 )

@@ -24,12 +24,12 @@ from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.roles.sponsor import rounds
 from hydra_node.roles.sponsor.campaigns import create
+from hydra_node.roles.sponsor.campaigns.editing import DEFAULT_DAYS
 from hydra_node.roles.sponsor.campaigns.prompts import count_recordings
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.roles.sponsor.campaigns.snapshots import count_kept, read_examples
 from hydra_node.session.session import Session
 
-DEFAULT_DAYS = 7
 _LOCK_FILE = "next-campaign.lock"
 _SAMPLED_ITEMS = 32
 _PAY_PERCENT = 95  # of a reward; the rest is the validator's by default

@@ -20,10 +20,11 @@ from hydra_node.datasets.columns import Column, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.row_view import RowView
-from hydra_node.roles.sponsor.campaigns.prompts import open_prompts
 from hydra_node.roles.sponsor.campaigns.sentences import SentenceFinding, is_too_long, screen_sentences
 from hydra_node.session.session import Session
+
+DEFAULT_DAYS = 7
+"""How long a reopened collection takes uploads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +64,9 @@ def add_sentences(session: Session, collection: Collection, source: Sequence[str
     Raises:
         InvalidDataError: None of them can be used.
     """
+    from hydra_node.protocol.campaigns.row_view import RowView
+    from hydra_node.roles.sponsor.campaigns.prompts import open_prompts
+
     column = _column(collection)
     if isinstance(source, Path):
         examples = collection.read_intact(collection.state.examples.rows if collection.state.examples else ())
