@@ -7,14 +7,14 @@ process on one thread, with a usual input and with one ten times as large. The c
 without Hydra, where there is one. Models are downloaded and kernels compiled before anything is timed.
 
 The metrics are `cpu_seconds`, `seconds` and `peak_bytes`. The results are saved after each case, and at the end the
-benchmark lists the targets that were missed. It needs Linux, and the datasets of `make data`.
+benchmark lists the missed targets and the failed cases. It needs Linux, and the datasets of `make data`.
 """
 
 import argparse
 import fnmatch
-import subprocess
 import sys
 import tempfile
+import traceback
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -92,9 +92,9 @@ def main(arguments: list[str] | None = None) -> None:
                     size = case.usual * FACTORS[name]
                     try:
                         measured = measure(case, size, work, options.repeats)
-                    except subprocess.CalledProcessError:
+                    except Exception:  # noqa: BLE001  the other cases still run, and the exit status names this one
                         failed.append(case.label(size))
-                        print(f"{failed[-1]} failed:\n{work.latest_output()}", flush=True)
+                        print(f"{failed[-1]} failed:\n{traceback.format_exc()}", flush=True)
                         continue
                     _print(measured)
                     rows += measured

@@ -131,7 +131,7 @@ def _write_opus(path: Path, sound: np.ndarray) -> None:
 def _dataset(name: str) -> Path:
     path = data.find(name)
     if path is None:
-        raise SystemExit(f"this case needs {name}; run: make data")
+        raise FileNotFoundError(f"this case needs {name}; run: make data")
     return path
 
 

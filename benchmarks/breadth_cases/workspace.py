@@ -2,6 +2,8 @@
 
 import contextlib
 import itertools
+import subprocess
+import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -47,8 +49,9 @@ class Workspace(contextlib.ExitStack):
         """Return the input file or folder with this name, which `write` creates unless it exists."""
         path = self.inputs / name
         if not path.exists():
-            write(unfinished := self.inputs / f"unfinished-{name}")
-            unfinished.rename(path)
+            with tempfile.TemporaryDirectory(dir=self.inputs) as unfinished:
+                write(Path(unfinished, name))
+                Path(unfinished, name).rename(path)
         return path
 
     def new_path(self, suffix: str = "") -> Path:
@@ -58,8 +61,12 @@ class Workspace(contextlib.ExitStack):
     def cost_of(self, arguments: Sequence, *, with_host: bool = False) -> dict[str, float]:
         """Run Python in the workspace's home, and return its cost by metric. Raises CalledProcessError."""
         before = cpu_seconds(psutil.Process())
-        with (self.folder / "output.txt").open("w") as output:
-            cost = process_cost.of_python(arguments, {"HYDRA_HOME": str(self.home), **_ONE_THREAD}, output)
+        try:
+            with (self.folder / "output.txt").open("w") as output:
+                cost = process_cost.of_python(arguments, {"HYDRA_HOME": str(self.home), **_ONE_THREAD}, output)
+        except subprocess.CalledProcessError as error:
+            error.add_note(self.latest_output())
+            raise
         return cost | {"cpu_seconds": cpu_seconds(psutil.Process()) - before} if with_host else cost
 
     def latest_output(self) -> str:

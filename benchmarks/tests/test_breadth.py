@@ -3,9 +3,12 @@
 import json
 from pathlib import Path
 
+import pytest
+
 from benchmarks import breadth
 from benchmarks.breadth_cases import CASES
 from benchmarks.support import result
+from harness import data
 
 
 def test_a_chosen_case_is_measured_and_saved(tmp_path: Path) -> None:
@@ -15,6 +18,18 @@ def test_a_chosen_case_is_measured_and_saved(tmp_path: Path) -> None:
         ("show-help", "hydra", metric) for metric in ("cpu_seconds", "seconds", "peak_bytes")
     ]
     assert all(row["median"] > 0 for row in rows)
+
+
+def test_the_run_goes_on_after_a_case_that_cannot_be_prepared(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(data, "find", lambda _name: None)
+    monkeypatch.setattr(breadth, "CASES", CASES[::-1])
+    with pytest.raises(SystemExit, match=r"^failed: read-texts, 10,000 rows$"):
+        breadth.main(["read-texts", "show-help", "--sizes", "usual"])
+    failure, _, figures = capsys.readouterr().out.partition("\nshow-help ")
+    assert "run: make data" in failure
+    assert "CPU s" in figures
 
 
 def test_missed_targets_are_named() -> None:
