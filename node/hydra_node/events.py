@@ -260,8 +260,9 @@ class Plan(Event, frozen=True, kw_only=True):
         variants: For speech, the usual ways to train on the data, with their `model`, `is_quick` and `relative_cost`.
         predicted: The names of the columns that the model learns to predict.
         is_estimate: Whether a dry run has looked only at a sample. The job then has another program, dataset and first
-            gradient than `spec`, and a baseline that is fitted on more rows. For w2v-BERT, the `distance` of
+            gradient than `spec`, and a baseline that is fitted on more rows. For a default model, the `distance` of
             `gradient_check` is then None.
+        defers_baseline: Whether `baseline` is None because a dry run leaves it to the job, as for many photos.
         appendix: Lines on everything else that the plan has decided or estimated, such as traffic and audits.
         rate_wei: The pay for each sample that validators certify.
         cost_wei: What the sponsor spends if the job completes, with all fees.
@@ -287,6 +288,7 @@ class Plan(Event, frozen=True, kw_only=True):
     variants: list[dict[str, Any]] = []
     predicted: tuple[str, ...] = ()
     is_estimate: bool = False
+    defers_baseline: bool = False
     appendix: str = ""
     rate_wei: int | None = None
     cost_wei: int | None = None

@@ -87,6 +87,7 @@ class Draft:
         aimed_bytes: The memory within which the job's program should stay even on a large machine.
         estimate: If the draft is only an estimate, the numbers of samples in the job itself. See `estimates`.
         is_proven: Whether Hydra's own tests compare the traced gradient of this architecture with PyTorch's.
+        defers_baseline: Whether this is an estimate that leaves it to the job to fit a baseline.
     """
 
     module: nn.Module
@@ -109,6 +110,7 @@ class Draft:
     aimed_bytes: float = math.inf
     estimate: SampleCounts | None = None
     is_proven: bool = False
+    defers_baseline: bool = False
 
 
 @contextlib.contextmanager

@@ -16,6 +16,8 @@ from hydra_node.models.options import TrainingOptions
 
 ROWS_PER_CLASS = 6
 """How many rows of each class an estimate needs on average, to fit a baseline and to score it."""
+ESTIMATE_OPERATIONS = 4 * 10**11
+"""The most floating-point operations that an estimate spends on a pretrained model's embeddings: a few seconds."""
 _HELD_OUT_SHARE = 0.2  # of a sample
 
 

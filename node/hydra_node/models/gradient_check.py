@@ -52,7 +52,7 @@ class GradientCheck(NamedTuple):
     Attributes:
         distance: The L2 distance between the two gradients at the initial weights, relative to the norm of PyTorch's.
             If that is large, it is instead the median of the distances for single micro-batches. It is None in the
-            estimate of a w2v-BERT job, which compares nothing.
+            estimate for a default model, which compares nothing.
         samples: The size of the compared batch.
         micro_batches: The number of micro-batches into which trainers divide that batch.
         frozen_batch_norms: The number of batch normalization layers. Training does not update their statistics.
@@ -101,10 +101,9 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
     """
     batch_norms = check_frozen_statistics(drafted.module, [pair.gradient for pair in program.graphs.values()])
     profiler.check_memory(program.spec, None, VECTORS, profiler.working_bytes(program))
-    is_ctc = isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.ctc
-    if is_ctc and drafted.estimate:
-        return GradientCheck(None, 0, 0, batch_norms, False)  # which would take a third of the estimate's time
-    if is_ctc or (drafted.estimate and drafted.is_proven):
+    if drafted.estimate and drafted.is_proven:
+        return GradientCheck(None, 0, 0, batch_norms, False)
+    if isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.ctc:
         return _measure_rounding(drafted, program, train)
     program, train = _affordable_part(drafted, program, train)
     samples = _choose_samples(program, train)

@@ -8,7 +8,7 @@ import re
 import shutil
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple, Self
+from typing import TYPE_CHECKING, NamedTuple, Self
 
 from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
@@ -18,7 +18,6 @@ from hydra_node.ipfs.errors import NotPinnedError, StorageError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.system import filesystem
-from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from hydra_node.compute.spec import TrainingSpec
@@ -110,9 +109,8 @@ def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
 
 
 def _has_contributors(store: BlockStore, content: Cid) -> bool:
-    from hydra_node.ipfs.kubo.store_client import StoreClient
-
     from hydra_node.datasets.sharded import open_dataset
+    from hydra_node.ipfs.kubo.store_client import StoreClient
 
     try:
         return bool(open_dataset(StoreClient(store), content).lineage.origins)

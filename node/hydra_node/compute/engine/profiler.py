@@ -216,7 +216,7 @@ def input_sizes(graphs: Sequence[Graph]) -> dict[str, int]:
     return sizes
 
 
-def measure_throughput(model: Model, samples: SampleSource, cpu_limit: float = 1.0) -> float:
+def measure_throughput(model: Model, samples: SampleSource, cpu_limit: float = 1.0, *, is_warm: bool = False) -> float:
     """Time a job's gradient on random samples, and return how many samples per second this machine can train on.
 
     This blocks for about half a second, or for a few batches if those take longer. The job's sponsor states a cost for
@@ -227,9 +227,11 @@ def measure_throughput(model: Model, samples: SampleSource, cpu_limit: float = 1
         model: Computes the job's gradients.
         samples: The job's training split.
         cpu_limit: The fraction of the time that the model will be allowed to compute.
+        is_warm: Whether the model has already computed a gradient.
     """
     spec = model.program.spec
-    model.gradient(samples.draw_first(spec, 1))  # the first call loads the kernels
+    if not is_warm:
+        model.gradient(samples.draw_first(spec, 1))  # the first call loads the kernels
     order = Sampler(spec.seed, len(samples))
     random = np.random.default_rng()
 

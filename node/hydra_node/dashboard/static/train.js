@@ -86,7 +86,8 @@ function planPanel(task, choices, ownTrainer) {
   const helpers = plan.spec.browsers
     ? "No computer is ready."
     : "No computer is ready, and browser tabs cannot train this model.";
-  const fallback = plan.baseline && "If training does not beat the baseline, a simple model, you get that one.";
+  const hasBaseline = plan.baseline || plan.defers_baseline;
+  const fallback = hasBaseline && "If training does not beat the baseline, a simple model, you get that one.";
   return panel(
     ["Plan for ", bdi(task.action.title)],
     plan.predicted?.length > 0 &&

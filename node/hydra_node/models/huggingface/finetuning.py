@@ -25,12 +25,12 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import phones
 from hydra_node.models.draft import Draft, explain_unsupported_model
+from hydra_node.models.estimates import ESTIMATE_OPERATIONS, SampleCounts
 from hydra_node.models.huggingface import base_model, classification_head, processor_files, tasks
 from hydra_node.models.huggingface.samples import store_rows
 from hydra_node.models.huggingface.tasks.preprocessor import Preprocessor
 from hydra_node.models.huggingface.tasks.text import load_tokenizer
 from hydra_node.models.huggingface.tasks.whisper import compare_sizes
-from hydra_node.models.huggingface.warm_start import warm_start
 from hydra_node.models.hyperparameters import (
     finetuning_defaults,
     pretraining_defaults,
@@ -73,7 +73,7 @@ def draft(
         is_default: Whether Hydra has chosen the model. A classifier that cannot read the texts' script is then no
             error, because the job can export character n-grams instead.
         pseudonyms: Knows the names of the dataset's speakers, which decide whom to hold out.
-        is_estimate: Whether a sample may stand for the rows, and the output layer need not be fitted.
+        is_estimate: Whether a sample may stand for the rows, and a costly baseline is left to the job.
 
     Raises:
         InvalidRequestError: The data does not suit the task, or a row is invalid.
@@ -134,7 +134,13 @@ def draft(
         is_proven=is_default,
         variants=compare_sizes(model.config) if task is Task.TRANSCRIPTION else (),
     )
-    if from_scratch or task.generates:
+    if task.generates:
+        return drafted
+    if drafted.estimate and not _is_baseline_cheap(model, drafted, samples.stored, drafted.estimate):
+        if not from_scratch:
+            base_model.freeze_hidden_head(model)  # as the job will, once it has fitted the output layer
+        return replace(drafted, defers_baseline=True)
+    if from_scratch:
         return drafted
     keeps_head = classification_head.plan_outputs(base_model.read_config(folder), task, names).is_unchanged
     return _fit_output_layer(model, drafted, samples.stored, samples.rows, note, keeps_head=keeps_head)
@@ -158,10 +164,22 @@ def _with_default_adapters(options: TrainingOptions, model: Any, note: Note) -> 
     return replace(options, lora=rank)
 
 
+def _is_baseline_cheap(model: Any, drafted: Draft, stored: sharded.DatasetReader, job: SampleCounts) -> bool:
+    """Return whether an estimate can fit the baseline on all of the `job`'s rows, since a part scores far lower."""
+    if len(stored) < sum(job):
+        return False
+    from hydra_node.models.huggingface.warm_start import mean_operations  # imports scikit-learn
+
+    with explain_unsupported_model(drafted):
+        return len(stored) * mean_operations(model, drafted, stored) <= ESTIMATE_OPERATIONS
+
+
 def _fit_output_layer(
     model: Any, drafted: Draft, stored: sharded.DatasetReader, rows: Indices, note: Note, *, keeps_head: bool
 ) -> Draft:
     """Run `warm_start` on a classifier, and add its embeddings to the draft. `rows` has each stored sample's row."""
+    from hydra_node.models.huggingface.warm_start import warm_start
+
     with explain_unsupported_model(drafted):
         embeddings = warm_start(model, drafted, stored, note, keeps_head=keeps_head)
     if embeddings or keeps_head:

@@ -56,18 +56,17 @@ class LinearProbe(NamedTuple):
     inverse_penalty: float
 
 
-def fit_probe(features: Floats, labels: NDArray[Any], classes: int, *, is_rough: bool = False) -> LinearProbe:
+def fit_probe(features: Floats, labels: NDArray[Any], classes: int) -> LinearProbe:
     """Fit a linear layer on a frozen model's features, and choose its L2 penalty by cross-validation.
 
     Args:
         features: Shape (N, features), where N is at least FOLDS.
         labels: The class of each sample, of shape (N,). Not every class needs to occur.
         classes: The number of classes, or 1 if the labels are numbers to predict.
-        is_rough: Whether one fold is enough.
     """
     shuffled = np.random.default_rng(0).permutation(len(labels))
     folds = np.array_split(shuffled, FOLDS)
-    folds = folds[: 1 if is_rough else 1 + ENOUGH_TUNING_SAMPLES // len(folds[0])]
+    folds = folds[: 1 + ENOUGH_TUNING_SAMPLES // len(folds[0])]
 
     def held_out_loss(fold: Indices, inverse_penalty: float) -> float:
         rest = np.setdiff1d(shuffled, fold)

@@ -12,14 +12,14 @@ from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.datasets import sharded
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
-from hydra_node.datasets.columns import Row, with_role
+from hydra_node.datasets.columns import Row
 from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.datasets.splitting import Split, describe_split, split_dataset
 from hydra_node.errors import HydraError
 from hydra_node.events import with_progress
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.draft import Draft, count_trainable, store_samples
-from hydra_node.models.estimates import ROWS_PER_CLASS, RowSample, SampleCounts, job_schedule
+from hydra_node.models.estimates import RowSample, SampleCounts, job_schedule
 from hydra_node.models.exported import data_terms
 from hydra_node.models.huggingface.readability import ReadabilityCheck
 from hydra_node.models.huggingface.tasks import target_slots
@@ -127,9 +127,7 @@ def store_rows(
         preprocessor.adapt(data, training)
     with pretrained.translate_library_errors(f"load the tokenizer or image processor in {preprocessor.folder}"):
         feeds = preprocessor.prepare()
-    classes = sum(len(each.names) for each in with_role(data.columns, "label"))
-    limit = max(preprocessor.ESTIMATED_ROWS, ROWS_PER_CLASS * classes)
-    chosen = RowSample.draw(training, scored, limit if is_estimate else None)
+    chosen = RowSample.draw(training, scored, preprocessor.ESTIMATED_ROWS if is_estimate else None)
     if chosen.is_partial:
         note(chosen.describe())
     rows = np.union1d(chosen.training, chosen.held_out)

@@ -26,7 +26,6 @@ from hydra_node.datasets import sharded
 from hydra_node.events import with_progress
 from hydra_node.models.buckets import MIN_LENGTH
 from hydra_node.models.draft import Draft, FrozenEmbeddings, count_trainable
-from hydra_node.models.estimates import ROWS_PER_CLASS
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.linear_probe import (
     FOLDS,
@@ -46,7 +45,6 @@ MAX_OPERATIONS = 10**13
 They take about a minute on a laptop, and determine how many samples are used. A limit in seconds would make the result
 vary between runs.
 """
-ESTIMATE_OPERATIONS = 2 * 10**11  # for a dry run, unless the classes need more samples
 MIN_SAMPLES_PER_CLASS = 2  # on average
 _SORTED_TEXTS = 512
 _TOKENS_AT_ONCE = 1024
@@ -108,12 +106,9 @@ def warm_start(
 
 
 def _fit(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *, keeps_head: bool) -> FrozenEmbeddings:
-    samples = LazySamples(len(data), lambda rows: collate(drafted.feeds, MAX_INT32, data.columns, data.take(rows)))
+    samples = _samples_of(drafted, data)
     classes = model.config.num_labels
-    operations = _mean_operations(model, drafted, samples)
-    affordable = int(MAX_OPERATIONS / operations)
-    if drafted.estimate:
-        affordable = min(affordable, max(int(ESTIMATE_OPERATIONS / operations), ROWS_PER_CLASS * max(FOLDS, classes)))
+    affordable = int(MAX_OPERATIONS / mean_operations(model, drafted, data))
     training_rows, validation_rows = _choose_rows(drafted, len(data), affordable)
     if len(training_rows) < max(FOLDS, MIN_SAMPLES_PER_CLASS * classes):
         raise _CannotFitError(f"{len(training_rows):,} samples are too few for {classes:,} classes")
@@ -124,7 +119,7 @@ def _fit(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *,
         raise _CannotFitError("the model's features are zero or not finite")
     layer = base_model.output_layer(model)
     with threadpool_limits(1):  # sums depend on the threads, and a local run resumes only with the same weights
-        baseline = fit_probe(train.embeddings, train.labels, classes, is_rough=bool(drafted.estimate))
+        baseline = fit_probe(train.embeddings, train.labels, classes)
         if not (keeps_head or drafted.estimate):
             scores = _best_scores(train, baseline)
             if classes > 1 and any(each.requires_grad for each in base_model.backbone_parameters(model)):
@@ -167,9 +162,13 @@ def _assign(layer: Any, fitted: LinearLayer) -> None:
         layer.bias.detach().copy_(torch.from_numpy(fitted.bias))
 
 
-def _mean_operations(model: Any, drafted: Draft, samples: SampleSource) -> float:
-    """Return the floating-point operations of a forward pass on a sample of average length."""
-    first = samples.take(np.zeros(1, np.int64))
+def _samples_of(drafted: Draft, data: sharded.DatasetReader) -> SampleSource:
+    return LazySamples(len(data), lambda rows: collate(drafted.feeds, MAX_INT32, data.columns, data.take(rows)))
+
+
+def mean_operations(model: Any, drafted: Draft, data: sharded.DatasetReader) -> float:
+    """Return the floating-point operations of a forward pass on an average sample of `data`."""
+    first = _samples_of(drafted, data).take(np.zeros(1, np.int64))
     with FlopCounterMode(display=False) as counter:
         _forward(model, drafted, first)
     operations: float = max(1, counter.get_total_flops())

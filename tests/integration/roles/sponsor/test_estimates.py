@@ -1,5 +1,7 @@
 """A dry run encodes only a sample of the rows, and still shows the schedule and the sizes of the whole job."""
 
+from functools import partial
+
 import pytest
 
 from hydra_node import JobRequest, TrainingOptions
@@ -8,6 +10,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.models import builtin, estimates
+from hydra_node.models.huggingface import finetuning
 from hydra_node.models.huggingface.tasks.preprocessor import Preprocessor
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.planning import plan_report
@@ -40,8 +43,24 @@ def test_an_estimate_has_the_schedule_of_the_job(ipfs, tmp_path, monkeypatch, da
     assert (estimate.spec.steps, estimate.spec.global_batch) == (job.spec.steps, job.spec.global_batch)
     assert estimate.input_bytes == pytest.approx(job.input_bytes, rel=0.3)
     shown, whole = (plan_report.report_local_plan(request, each, lambda _: None, 1) for each in (estimate, job))
-    assert shown.is_estimate and f"fitted on only {SAMPLED} rows" in str(shown) and "digest" not in shown.appendix
+    assert shown.is_estimate and "digest" not in shown.appendix
+    assert shown.spec["parameters"] == whole.spec["parameters"] or data is table  # whose network follows its trees
+    if data is table:
+        assert f"fitted on only {SAMPLED} rows" in str(shown)
+    else:  # on a part of the texts, a baseline would score far lower than the job's
+        assert shown.defers_baseline and shown.baseline is None and "which the job fits" in str(shown)
     assert not whole.is_estimate and "fitted on only" not in str(whole) and "digest" in whole.appendix
+
+
+@pytest.mark.slow
+def test_an_estimate_fits_the_baseline_on_all_of_a_few_texts_if_that_is_cheap(ipfs, tmp_path, monkeypatch) -> None:
+    cid = str(texts(ipfs))
+    request = JobRequest(model=str(save_model("bert", tmp_path)), data=cid)
+    make_plan = partial(plan, request, JobInputs({cid: cid}, []), ipfs, lambda _: None, publishes=False)
+    job, estimate = (make_plan(is_estimate=each).validation.baseline for each in (False, True))
+    assert job and estimate and (estimate.fitted_rows, estimate.method) == (job.fitted_rows, job.method)
+    monkeypatch.setattr(finetuning, "ESTIMATE_OPERATIONS", 1)
+    assert make_plan(is_estimate=True).defers_baseline
 
 
 def test_an_estimate_traces_two_shapes_and_discounts_their_padding() -> None:

@@ -50,6 +50,9 @@ def preparing_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) ->
 
     The baseline of a built-in network has to wait, because it runs the module that is being traced.
     """
+    if draft.estimate and (draft.defers_baseline or recognizers.kind_of(draft.recipe)):
+        yield partial(_held_out_rows, request, draft)  # without the half second that scikit-learn takes to import
+        return
     from sklearn.exceptions import ConvergenceWarning
 
     prepare = partial(_prepare_validation, ipfs, request, draft)
@@ -89,6 +92,19 @@ def fetch_validation(ipfs: IpfsClient, spec: TrainingSpec) -> Validation:
         raise UnsupportedModelError(f"cannot read the job's baseline: {error}", remedy=remedy) from error
 
 
+def _held_out_rows(request: JobRequest, draft: Draft) -> Validation:
+    split = draft.split
+    assert split is not None
+    return Validation(
+        dataset=draft.provenance.get("dataset", ""),
+        rows=tuple(split.validation[:MAX_ASSESSED_ROWS].tolist()),
+        share=request.training.validation_split,
+        speakers=split.speakers,
+        caveat=split.caveat,
+        may_export_baseline=request.model == AUTO_MODEL,
+    )
+
+
 def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> Validation:
     """Choose the rows on which the trained model will be assessed, and fit the baseline that it has to beat there."""
     from hydra_node.evaluation.baseline import fit_baseline  # imports scikit-learn
@@ -96,20 +112,12 @@ def _prepare_validation(ipfs: IpfsClient, request: JobRequest, draft: Draft) -> 
 
     split = draft.split
     assert split is not None
-    rows = tuple(split.validation[:MAX_ASSESSED_ROWS].tolist())
-    validation = Validation(
-        dataset=draft.provenance.get("dataset", ""),
-        rows=rows,
-        design_effect=design_effect(Counter(split.keys[split.validation].tolist())),
-        share=request.training.validation_split,
-        speakers=split.speakers,
-        caveat=split.caveat,
-        may_export_baseline=request.model == AUTO_MODEL,
-    )
+    copies = design_effect(Counter(split.keys[split.validation].tolist()))
+    validation = msgspec.structs.replace(_held_out_rows(request, draft), design_effect=copies)
     if isinstance(draft.recipe, ModuleRecipe):
         return validation
     data = sharded.open_dataset(ipfs, Cid.parse(validation.dataset))
-    names = [split.speaker_names[row] for row in rows] if split.speaker_names else []
+    names = [split.speaker_names[row] for row in validation.rows] if split.speaker_names else []
     if names and isinstance(data, sharded.CampaignDataset):
         # An account gets the pseudonym that it has in the campaign's exports. A name gets one only in a model's export.
         accounts = {"", *islice(data.contributors(), len(data))}

@@ -76,6 +76,7 @@ class JobPlan(NamedTuple):
         predicted: The names of the columns that the model learns to predict.
         core_speed: The multiply-adds per second of one core of this machine, as a `Computer` reports its own.
         is_estimate: Whether the spec's program and dataset are those of a sample, so that the job cannot be opened.
+        defers_baseline: Whether this is an estimate that leaves it to the job to fit a baseline.
     """
 
     spec: TrainingSpec
@@ -98,6 +99,7 @@ class JobPlan(NamedTuple):
     predicted: tuple[str, ...] = ()
     core_speed: float = 0.0
     is_estimate: bool = False
+    defers_baseline: bool = False
 
     @property
     def passes(self) -> float:
@@ -168,7 +170,7 @@ def plan(
         publish_validation(prepared, folder)  # in a local run too, whose checkpoints must be those of a paid job
         report(Busy("storing the model"))
         program_cid = unixfs.import_tree(folder, lambda *_: None).cid if is_estimate else ipfs.add(folder)
-        variants, defaults, estimate = draft.variants, draft.defaults, draft.estimate
+        variants, defaults, estimate, defers = draft.variants, draft.defaults, draft.estimate, draft.defers_baseline
         speech = recognizers.kind_of(draft.recipe)
         del draft, finish_validation  # the weights are about to be loaded again, as a trainer would load them
         release_freed_memory()
@@ -181,7 +183,7 @@ def plan(
         model = profiler.build_model_within_memory(program, vectors=0)
         gradient_digest = first_gradient(model, train)
         report(Busy("timing the model on this computer"))
-        speed = slowdown * profiler.measure_throughput(model, train)
+        speed = slowdown * profiler.measure_throughput(model, train, is_warm=True)
 
         # 4. Fit the batch, the passes, the codec and the seats to a crowd of that speed.
         size = min(len(inputs.trainers) or CROWD_SEATS, MAX_SEATS) if publishes else 1
@@ -231,6 +233,7 @@ def plan(
             predicted=_predicted_columns(ipfs, spec.provenance.dataset),
             core_speed=core_speed() if is_hosted else 0.0,
             is_estimate=bool(estimate),
+            defers_baseline=defers,
         )
 
 

@@ -135,6 +135,7 @@ def _report_plan(
         variants=msgspec.to_builtins(list(plan.variants)),
         predicted=plan.predicted,
         is_estimate=plan.is_estimate,
+        defers_baseline=plan.defers_baseline,
         appendix=details,
         **figures,
     )
@@ -163,6 +164,8 @@ def _describe_baseline(plan: JobPlan) -> str:
         is_sampled = plan.is_estimate and rows < plan.train
         sample = f"; fitted on only {rows:,} rows, so the job's may well be better" if is_sampled else ""
         return describe_baseline(validation.baseline) + sample
+    if plan.defers_baseline and validation.samples:
+        return "a simple model, which the job fits and scores before it starts"
     name = f"the untrained {plan.free_model}" if plan.free_model else "the untrained model"
     return f"{name}, which is scored on the same rows" if validation.samples else "none: nothing is held out"
 
