@@ -6,22 +6,28 @@ ARCHIVE is as for `benchmarks.recognizer`. The `first` model learns from the fir
 ones. Ten minutes of those then get their true texts: the ones with the lowest confidence (`doubted`), or any
 (`random`). For each seed, a new model learns from the first rows and the corrected ones, and is scored on `test`.
 
-The models have the quick job's network, n-grams, decoding and confidence. So that the encoder runs once for all of
-them, their heads are trained in torch, with AdamW. It takes most of an hour on one core.
+The models have the quick job's network, optimizer, n-grams, decoding and confidence. So that the encoder runs once for
+all of them, their heads' gradients come from torch. It takes most of an hour on one core.
 """
 
 import argparse
+import hashlib
 import itertools
-import sys
 import tempfile
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 from typing import NamedTuple
 
+import joblib
+import msgspec
 import numpy as np
+import safetensors.torch
 import torch
 import transformers
+from rich.console import Console
+from rich.progress import track
 from torch import Tensor, nn
 from torch.nn import functional
 
@@ -29,21 +35,23 @@ from benchmarks.recognizer import error_rows
 from benchmarks.support import result
 from harness import recognizers
 from harness.recognizers import Recordings
+from hydra_node.compute.optim.optimizers import Optimizer
+from hydra_node.compute.spec import OptimizerSpec
 from hydra_node.models.exported.ctc_decoding import Ngrams, beam_search, features_of
 from hydra_node.models.exported.recognizer import RATE, read_sound
 from hydra_node.models.huggingface import base_model
-from hydra_node.models.hyperparameters import ctc_defaults
+from hydra_node.models.hyperparameters import ctc_defaults, optimizer_fields
+from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import SPEECH_MODEL
 from hydra_node.models.speech.alignment import time_words
 from hydra_node.models.speech.exact_layers import ExactLayers
 from hydra_node.models.speech.loading import load_encoder
 from hydra_node.models.speech.network import LOST_FRAMES, CtcNetwork
 from hydra_node.models.speech.ngrams import arpa_lines
-from hydra_node.system import allocator
+from hydra_node.system import allocator, filesystem
 from hydra_node.transcription import Utterance
 
 MODE = result.Mode.LOCAL
-_LEARNING_RATE = 2e-3
 _NGRAM_WEIGHT, _LETTER_BONUS = 0.45, 1.0  # an export's, before held-out clips have tuned them
 
 
@@ -55,14 +63,22 @@ class Clip(NamedTuple):
     seconds: float
 
 
-def encode(encoder: nn.Module, recordings: Recordings) -> Iterator[Clip]:
+def encode(encoder: nn.Module, recordings: Recordings, folder: Path) -> list[Clip]:
+    """Run the encoder on all cores, for those recordings whose states are not in the `folder` yet."""
     extractor = transformers.SeamlessM4TFeatureExtractor()
-    for number, (path, text) in enumerate(zip(recordings.paths, recordings.texts, strict=True)):
-        if number % 100 == 0:
-            print(f"encoding clip {number} of {len(recordings.paths)}", file=sys.stderr)
+    folder.mkdir(parents=True, exist_ok=True)
+
+    def one(path: Path, text: str) -> Clip:
         sound = read_sound(str(path))
-        states = encoder(torch.from_numpy(features_of(sound, extractor)[None])).last_hidden_state[0]
-        yield Clip(states.half(), text, len(sound) / RATE)
+        file = folder / hashlib.sha256(sound.tobytes()).hexdigest()
+        if not file.exists():
+            states = encoder(torch.from_numpy(features_of(sound, extractor)[None])).last_hidden_state[0]
+            filesystem.write_private(file, safetensors.torch.save({"states": states.half()}))
+        return Clip(safetensors.torch.load_file(file)["states"], text, len(sound) / RATE)
+
+    with ThreadPoolExecutor(joblib.cpu_count(), initializer=torch.set_num_threads, initargs=(1,)) as pool:
+        clips = pool.map(one, recordings.paths, recordings.texts)
+        return list(track(clips, "encoding", len(recordings.paths), console=Console(stderr=True)))
 
 
 class Model:
@@ -84,19 +100,24 @@ class Model:
         defaults = ctc_defaults(len(clips), is_quick=True)
         order = torch.cat([torch.randperm(len(clips)) for _ in range(round(defaults.epochs))])
         batches = order.split(defaults.batch)
-        optimizer = torch.optim.AdamW(self._network.parameters())
-        schedule = torch.optim.lr_scheduler.OneCycleLR(optimizer, _LEARNING_RATE, len(batches), pct_start=0.1)
-        for batch in ([clips[index] for index in each] for each in batches):
+        fields = optimizer_fields(TrainingOptions(), defaults, defaults.batch, len(batches))
+        named = dict(self._network.named_parameters())
+        weights = nn.utils.parameters_to_vector(named.values()).detach()
+        nn.utils.vector_to_parameters(weights, named.values())  # which now share its memory
+        settings = msgspec.convert(fields["optimizer"], OptimizerSpec)
+        shapes = {name: tuple(each.shape) for name, each in named.items()}
+        optimizer = Optimizer(settings, len(weights), len(batches), fields["max_grad_norm"], shapes)
+        for step, batch in enumerate([clips[index] for index in each] for each in batches):
             frames = torch.tensor([len(clip.states) for clip in batch])
             states = nn.utils.rnn.pad_sequence([clip.states.float() for clip in batch], batch_first=True)
             labels = torch.tensor([self._symbols.index(letter) for clip in batch for letter in clip.text])
             lengths = torch.tensor([len(clip.text) for clip in batch])
             log_probs = self._network(states, frames).transpose(0, 1)
-            optimizer.zero_grad()
-            functional.ctc_loss(log_probs, labels, frames - LOST_FRAMES, lengths, zero_infinity=True).backward()
-            nn.utils.clip_grad_norm_(self._network.parameters(), 1.0)
-            optimizer.step()
-            schedule.step()
+            loss = functional.ctc_loss(log_probs, labels, frames - LOST_FRAMES, lengths, 0, "sum", zero_infinity=True)
+            gradient = nn.utils.parameters_to_vector(
+                each.contiguous() for each in torch.autograd.grad(loss / lengths.sum(), list(named.values()))
+            )
+            optimizer.update(step, weights.numpy(), gradient.numpy())
         self._network.eval().requires_grad_(False)
 
     def draft(self, clip: Clip) -> Utterance:
@@ -112,14 +133,15 @@ def first_minutes(clips: Sequence[Clip], order: Sequence[int], minutes: float) -
     return [clips[index] for index, end in zip(order, ends, strict=True) if end <= 60 * minutes]
 
 
-def measure(data: Path, options: argparse.Namespace) -> Iterator[result.Row]:
+def measure(data: Path, cache: Path, options: argparse.Namespace) -> Iterator[result.Row]:
     """Yield the errors of each contender, with one value for each seed."""
     encoder = load_encoder(base_model.locate(options.model, print)[0]).eval()
     encoder.feature_projection.float()
     encoder.encoder = ExactLayers(encoder.encoder.layers)
     recognizers.keep_first(data / "train", options.clips + options.drafted)
     test = recognizers.list_recordings(data / "test")
-    clips, tested = (list(encode(encoder, each)) for each in (recognizers.list_recordings(data / "train"), test))
+    cache /= Path(options.model).name
+    tested, clips = (encode(encoder, each, cache) for each in (test, recognizers.list_recordings(data / "train")))
     known, drafted = clips[: options.clips], clips[options.clips :]
 
     def score(contender: str, models: Sequence[Model]) -> Iterator[result.Row]:
@@ -146,6 +168,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--minutes", type=float, default=10, help="how much is corrected")
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--model", default=SPEECH_MODEL, help="a folder with another w2v-BERT, for a quick test")
+    parser.add_argument("--keep", type=Path, metavar="FOLDER", help="keep the encoder's states, and resume from them")
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args(arguments)
     MODE.announce()
@@ -153,7 +176,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     torch.set_num_threads(1)
     rows = []
     with tempfile.TemporaryDirectory() as scratch:
-        for row in measure(recognizers.unpack(options.archive, Path(scratch)), options):
+        data = recognizers.unpack(options.archive, Path(scratch, "data"))
+        for row in measure(data, options.keep or Path(scratch), options):
             print(
                 "{case:<26}{contender:<9}{metric:<17}{median:7.3f} ({min:.3f} to {max:.3f})".format(**row), flush=True
             )
