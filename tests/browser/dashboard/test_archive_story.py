@@ -76,6 +76,8 @@ def correct_the_archive(organizer: Organizer, ada: Page, bola: Page) -> str:
     card.get_by_role("button", name="Play").click()
     card.locator("audio").wait_for()
     organizer.check_view("disagreement")
+    # The list that the decision asks for never comes, so the page's own next request has to show the result.
+    organizer.page.route(re.compile(r"/parts\?"), lambda _: None, times=1)
     organizer.press("Use this: Bola's text")
     organizer.sees("#texts-list", "There is no such part")
     return accepted

@@ -13,7 +13,7 @@ const opened = (number) => ({ number, start: 0, changes: "", loadedAt: -Infinity
 let shown = opened(0);
 let latest;
 let loading = new AbortController();
-let [isAdding, isAwaitingJob] = [false, false];
+let [isAdding, isAwaitingJob, isAsked] = [false, false, false];
 
 const path = () => `/collections/${shown.number}/parts`;
 const checked = (counts) => (counts.written ?? 0) + (counts.accepted ?? 0);
@@ -21,6 +21,7 @@ const clock = (seconds) => new Date(1000 * seconds).toISOString().slice(11, 19).
 
 /** Fetch and draw the parts. Unless the organizer has `asked` for that, the cards stay while they are in use. */
 async function load(asked) {
+  isAsked ||= asked; // a later load may abort this one, and must then draw the cards in its place
   loading.abort();
   loading = new AbortController();
   const query = { state: at("texts-state").value, search: at("texts-search").value, start: String(shown.start) };
@@ -28,7 +29,8 @@ async function load(asked) {
     latest = await request(`${path()}?${new URLSearchParams(query)}`, { signal: loading.signal });
     shown.start = latest.start;
     show("texts-error");
-    draw(asked || !at("texts-list").querySelector("audio, textarea:focus, [data-edited]"));
+    draw(isAsked || !at("texts-list").querySelector("audio, textarea:focus, [data-edited]"));
+    isAsked = false;
   } catch (error) {
     if (error.name !== "AbortError") show("texts-error", h("p", { class: "bad" }, capitalized(error.message)));
   }
