@@ -1,5 +1,7 @@
 """`Campaign`, the object with which Python code follows a data campaign, submits to it and exports its dataset."""
 
+from __future__ import annotations
+
 from dataclasses import replace
 from functools import partial
 from pathlib import Path

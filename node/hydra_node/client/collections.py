@@ -1,5 +1,7 @@
 """`HostedCollection`, with which the owner of a hosted network changes, reopens and reviews what it collects."""
 
+from __future__ import annotations
+
 import hashlib
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
