@@ -111,9 +111,12 @@ def describe_details(view: ChainView, number: int) -> dict[str, Any]:
     curve = view.run_of(number).curve()
     best_outcome = view.outcome_of(curve.best.checkpoint) if curve.best else None
     stopped = view.stopped_job(number)
+    # The plan that the page has shown was a dry run, which may have had no baseline.
+    warning = curve.baseline and validation_text.warn_of_strong_baseline(curve.baseline, is_paid=not view.is_hosted)
     return {
         **describe_summary(view, number),
         "stopped": stopped and {"text": without_flags(stopped.describe()), "follow_up": stopped.follow_up},
+        "warning": warning,
         "curves": _curves(curve, final, sampled, terms.steps),
         "audits": {
             "final": audited is final,

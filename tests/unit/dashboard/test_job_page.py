@@ -107,6 +107,18 @@ def test_a_titled_job_without_accuracy() -> None:
     }
 
 
+@pytest.mark.parametrize("accuracy", [0.7, 1.0])
+def test_a_job_warns_of_a_baseline_that_its_dry_run_may_have_left_out(accuracy: float) -> None:
+    score = Estimate(accuracy, 0.6, 1.0, 300)
+    curve = ValidationCurve(baseline=Baseline(method="n-grams", metric=Metric.ACCURACY, score=score, held_out=score))
+    seen = snapshot(
+        run_of=lambda _: SimpleNamespace(curve=lambda: curve),
+        load=lambda *_: CachedDocument(),
+        projection=Projection({1: test_pages.job(Kind.TRAINING)}, trainings={1: TRAINING}),
+    )
+    assert ("may gain nothing" in pages.job_page(seen, 1)["warning"]) is (accuracy == 1)
+
+
 @pytest.mark.timeout(60)
 def test_unavailable_documents_do_not_starve_a_new_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hydra_node.web.cache.RETRY_DELAY", 0)

@@ -72,7 +72,11 @@ function trainingJob(page, tasks, group) {
   const hasCheckpoint = Boolean(page.model) || page.curves.validation_loss.length > 1;
   const question = `Stop training? ${progress.certified > 0 ? "You keep the best model so far." : NOTHING_TRAINED}`;
   const stop = () => button("stop", "Stop training", () => command("cancel", { number }), { question, kind: "plain" });
-  part("actions", [isTraining, question], () => isHosted() && isTraining && buttonBar(stop()));
+  const warning = isTraining && page.warning;
+  part("actions", [isTraining, question, warning], () => [
+    warning && h("p", { class: "warning" }, capitalized(warning)),
+    isHosted() && isTraining && buttonBar(stop()),
+  ]);
   part(
     "people",
     [isTraining, group?.computers, group?.own_trainer, tasks.volunteer],
