@@ -49,7 +49,7 @@ MIN_SAMPLES_PER_CLASS = 2  # on average
 _SORTED_TEXTS = 512
 _TOKENS_AT_ONCE = 1024
 _PHOTOS_AT_ONCE = 4
-_HAS_ONEDNN = torch.backends.mkl.is_available() and torch.backends.mkldnn.is_available()  # type: ignore[no-untyped-call]
+_PREFERS_ONEDNN = torch.backends.cpu.get_cpu_capability() == "AVX512" and torch.backends.mkldnn.is_available()  # type: ignore[no-untyped-call]
 
 
 class _CannotFitError(Exception):
@@ -57,12 +57,15 @@ class _CannotFitError(Exception):
 
 
 class _OneDnnProducts(TorchFunctionMode):
-    """Runs linear layers in oneDNN. torch's default, MKL, takes twice as long on AMD's processors."""
+    """Runs linear layers in oneDNN if the processor has AVX-512.
+
+    torch's default, MKL, can take twice as long on AMD's processors. With only AVX2, MKL is the faster of the two.
+    """
 
     def __torch_function__(
         self, func: Any, types: object, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
-        if func is functional.linear and not kwargs and _HAS_ONEDNN and args[0].dim() > 1:
+        if func is functional.linear and not kwargs and _PREFERS_ONEDNN and args[0].dim() > 1:
             weight, *bias = (each.detach().float() for each in args[1:] if each is not None)
             return functional.linear(args[0].float().to_mkldnn(), weight, *bias).to_dense()
         return func(*args, **kwargs or {})
