@@ -3,6 +3,7 @@
 import csv
 from collections.abc import Sequence
 from pathlib import Path
+from unittest import mock
 
 import datasets
 import numpy as np
@@ -210,3 +211,16 @@ def test_a_table_is_also_written_for_excel(tmp_path: Path) -> None:
     assert written[:3] == ["\ufefflength,label", "-1.5,Ẹ̀pà", "-0.5,'=1+1"] and len(written) == 31
     with pytest.raises(InvalidDataError, match="only texts and tables"):
         exporting.export_csv(collect(store, columns_of(tmp_path / "clips", "dialect"), [1]), tmp_path / "clips.csv")
+
+
+def test_recordings_that_outgrow_the_cache_are_fetched_only_twice(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(sharded, "CACHE_BYTES", 1)
+    store = Memory()
+    columns = [Column("audio", "audio"), Column("text", "text", "completion")]
+    long_clips = (np.tile(clip(number), 6) for number in range(len(SENTENCES)))  # so that each fills a shard
+    rows = ({"audio": each, "text": text} for each, text in zip(long_clips, SENTENCES, strict=True))
+    data = sharded.open_dataset(store, sharded.write(store, columns, rows, license_name="MIT"))
+    with mock.patch.object(store, "cat", wraps=store.cat) as cat:
+        exporting.export_folder(data, tmp_path / "out")
+    assert cat.call_count == 2 * len(data)
+    assert "| all | 40 | 0.060 |" in (tmp_path / "out" / "README.md").read_text("utf-8")

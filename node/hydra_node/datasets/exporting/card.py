@@ -4,7 +4,6 @@ import json
 from collections.abc import Mapping, Sequence
 from itertools import islice
 
-from hydra_node.datasets import audio
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME
 from hydra_node.datasets.columns import LIST_KINDS, with_role
 from hydra_node.datasets.exporting import licenses
@@ -35,14 +34,15 @@ sentence with the other, so training on those would inflate a score on `test`.
 _NO_SPLITS = "\nThere is no test split. One needs at least two known speakers and two sentences.\n"
 
 
-def describe(data: DatasetReader, splits: Mapping[str, Sequence[int]] | None = None) -> str:
+def describe(
+    data: DatasetReader, splits: Mapping[str, Sequence[int]] | None = None, seconds: Mapping[int, float] | None = None
+) -> str:
     """Return the Markdown card for an exported dataset, with its license, language, consent and size.
-
-    To count the hours of speech, any recordings are read once.
 
     Args:
         data: The dataset.
         splits: The indices of the rows in each file `NAME.parquet`, by name. By default, all rows are in `train`.
+        seconds: For speech, the length of each row's recording, by its index. The card then states the hours.
     """
     splits = splits or {"train": range(len(data))}
     languages = data.manifest.languages if isinstance(data, CampaignDataset) else ()
@@ -57,8 +57,8 @@ def describe(data: DatasetReader, splits: Mapping[str, Sequence[int]] | None = N
     card = "---\n" + "".join(f"{key}: {json.dumps(value)}\n" for key, value in header.items() if value) + "---\n\n"
     card += f"# Hydra dataset\n\n- Rows: {len(data):,}\n- Language: {', '.join(languages) or 'not stated'}\n"
     card += f"- License: {markdown_cell(describe_license(data.license_name), None) or 'unknown'}\n- CID: {data.cid}\n"
-    if data.has_recordings:
-        card += _describe_recordings(data, splits)
+    if seconds:
+        card += _describe_recordings(data, splits, seconds)
     card += describe_consent(data.lineage.terms)
     if data.lineage.origins:
         card += _WITHDRAWAL
@@ -82,9 +82,7 @@ def _tasks(data: DatasetReader) -> list[str]:
     return [] if task == "image-regression" else [task]
 
 
-def _describe_recordings(data: DatasetReader, splits: Mapping[str, Sequence[int]]) -> str:
-    recording = next(column.name for column in data.columns if column.kind == "audio")
-    seconds = [len(row[recording]) / audio.SAMPLE_RATE for row in data]
+def _describe_recordings(data: DatasetReader, splits: Mapping[str, Sequence[int]], seconds: Mapping[int, float]) -> str:
     contributors = list(islice(data.contributors(), len(data)))
     section = "\n## Recordings\n\n" + _header("Split", "Recordings", "Hours", "Contributors")
     for name, rows in {**splits, "all": range(len(data))}.items():

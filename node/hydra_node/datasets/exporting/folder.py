@@ -12,7 +12,8 @@ turns a transcript such as "NA" into a gap, and fails if a column is empty in on
 """
 
 import csv
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import closing
 from pathlib import Path
 
 import numpy as np
@@ -20,7 +21,7 @@ import pyarrow as pa
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
-from hydra_node.datasets.columns import Column
+from hydra_node.datasets.columns import Column, Row
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.exporting import card, tables
 from hydra_node.datasets.exporting.provenance import provenance_columns
@@ -40,12 +41,18 @@ def export_folder(data: DatasetReader, folder: Path, pseudonyms: Pseudonyms | No
     """
     splits = _choose_splits(data, pseudonyms)
     provenance = provenance_columns(data)
+    groups = tables.group_columns(data)
+    seconds: dict[int, float] = {}
     folder.mkdir()
-    for name, rows in splits.items():
-        tables.write_rows(data, rows, folder / f"{name}.parquet", provenance, tables.group_columns(data))
+    for name, indices in splits.items():
+        path = folder / f"{name}.parquet"
         if data.has_recordings:
-            _write_recordings(data, rows, folder / name, provenance)
-    (folder / "README.md").write_text(card.describe(data, splits), encoding="utf-8", newline="\n")
+            # A few hours outgrow the reader's cache, and each further pass would verify and decompress them again.
+            with closing(tables.write_and_yield_rows(data, indices, path, provenance, groups)) as rows:
+                seconds |= _write_recordings(data, indices, rows, folder / name, provenance)
+        else:
+            tables.write_rows(data, indices, path, provenance, groups)
+    (folder / "README.md").write_text(card.describe(data, splits, seconds), encoding="utf-8", newline="\n")
 
 
 def export_csv(data: DatasetReader, path: Path) -> None:
@@ -69,26 +76,35 @@ def _choose_splits(data: DatasetReader, pseudonyms: Pseudonyms | None) -> dict[s
     return {name: rows.tolist() for name, rows in parts.items() if len(rows)}
 
 
-def _write_recordings(data: DatasetReader, rows: Sequence[int], folder: Path, provenance: dict[str, pa.Array]) -> None:
-    """Write the recordings of some `rows` as WAV files, and the other cells of those rows to a metadata.csv."""
+def _write_recordings(
+    data: DatasetReader, indices: Sequence[int], rows: Iterable[Row], folder: Path, provenance: dict[str, pa.Array]
+) -> dict[int, float]:
+    """Write the recordings of the `rows` at some `indices` as WAV files, and their other cells to a metadata.csv.
+
+    Returns:
+        The length of each recording in seconds, by its index.
+    """
     recording = next(column for column in data.columns if column.kind == "audio")
     # Other tools open whatever path is in a column whose name ends like this.
     listed = [column for column in data.columns if not column.name.endswith(("file_name", "file_names"))]
     cells = [column for column in listed if column is not recording and column.name not in provenance]
     # The sponsor's own sentences stay exact. A recognizer would learn an apostrophe before each dash as a sound.
     prompted = data.manifest.prompted if isinstance(data, CampaignDataset) else ()
+    seconds = {}
     folder.mkdir()
     with (folder / "metadata.csv").open("w", encoding="utf-8", newline="") as file:
         writer = csv.writer(file)
         writer.writerow(["file_name", *(defuse_formula(column.name) for column in cells), *provenance])
-        clips = with_progress(data.read(rows), len(rows), f"writing the folder {folder.name}", "clips")
-        for index, row in zip(rows, clips, strict=True):
+        clips = with_progress(rows, len(indices), f"writing the folder {folder.name}", "clips")
+        for index, row in zip(indices, clips, strict=True):
             name = f"{index // _FILES_PER_FOLDER:03}/{index:06}.wav"
             (folder / name).parent.mkdir(exist_ok=True)
             (folder / name).write_bytes(audio.encode(row[recording.name]))
             own = [_format_cell(column, row[column.name], is_prompt=column.name in prompted) for column in cells]
             added = [_defused(column[index].as_py()) for column in provenance.values()]
             writer.writerow([name, *own, *added])
+            seconds[index] = len(row[recording.name]) / audio.SAMPLE_RATE
+    return seconds
 
 
 def _format_cell(column: Column, cell: object, *, is_prompt: bool) -> object:

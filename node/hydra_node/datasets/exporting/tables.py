@@ -1,7 +1,8 @@
 """Write a dataset as one Parquet file."""
 
 import json
-from collections.abc import Collection, Mapping, Sequence
+from collections import deque
+from collections.abc import Collection, Generator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +11,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from hydra_node.datasets import audio, dates
-from hydra_node.datasets.columns import Column, with_role
+from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.exporting.provenance import provenance_columns
 from hydra_node.datasets.sharded import DatasetReader
 
@@ -50,6 +51,13 @@ def write_rows(
         added: Further columns, each with a cell for every row of `data`. They replace columns of the same name.
         as_text: The categories whose cells are names. Those of the others are indices into the file's metadata.
     """
+    deque(write_and_yield_rows(data, indices, path, added, as_text), maxlen=0)
+
+
+def write_and_yield_rows(
+    data: DatasetReader, indices: Sequence[int], path: Path, added: Mapping[str, pa.Array], as_text: Collection[str]
+) -> Generator[Row]:
+    """Do what `write_rows` does, and yield each row, so that it need not be fetched again for another file."""
     own = [column for column in data.columns if column.name not in added]
     # Readers limit the size of the metadata, so very many names always go into the rows.
     as_text = {*as_text, *data.high_cardinality_columns()}
@@ -74,6 +82,7 @@ def write_rows(
                 cells[name] = [None if each is None else dates.to_datetime(each) for each in cells[name]]
             cells |= {name: column.take(pa.array(batch, pa.int64())) for name, column in added.items()}
             writer.write_table(pa.table(cells, schema=schema))
+            yield from rows
 
 
 def _class_feature(column: Column) -> dict[str, Any]:
