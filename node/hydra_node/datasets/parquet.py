@@ -66,7 +66,7 @@ def table_of_values(columns: Sequence[Column], batch: Mapping[str, ColumnValues]
     arrays = []
     for column, field in zip(columns, schema, strict=True):
         distinct, codes = batch[column.name]
-        cells = distinct if column.kind == "number" else [to_cell(column, value) for value in distinct]
+        cells = distinct if column.kind in ("number", "text") else [to_cell(column, value) for value in distinct]
         arrays.append(pa.array(cells, field.type).take(codes))
     return pa.table(arrays, schema=schema)
 

@@ -1,5 +1,6 @@
 """Reading by column gives what the rules for single cells and rows give, however a table is divided into batches."""
 
+import json
 import math
 import sys
 from itertools import product
@@ -30,6 +31,33 @@ def test_many_texts_are_parsed_like_single_ones():
     names, numbers = texts.parse()
     found = zip(names.pick(everywhere), (None if math.isnan(each) else each for each in numbers), strict=True)
     assert list(found) == list(map(values.parse, cells))
+
+
+def test_plain_numbers_are_converted_like_single_ones():
+    parts = ["", "-", "+", "0", "12", ".", ",", "e5", "E-400", "e39", " ", "_", "x", "inf", "nan", "১"]
+    found = {cell: ColumnCells(pa.array([cell])).to_numbers() for cell in map("".join, product(parts, repeat=3))}
+    taken = {cell: repr(numbers.item()) for cell, numbers in found.items() if numbers is not None}
+    assert taken == {cell: repr(values.parse(cell)[1]) for cell in taken}
+    assert "-12e5" in taken and not {"12e39", "inf", "nan"} & taken.keys()
+
+
+def typed_arrays():
+    random = np.random.default_rng(0)
+    drawn = random.normal(size=3000) * 10.0 ** random.integers(-9, 20, 3000)
+    floats = [*drawn, *drawn.round(), *drawn.round(2), *2.0 ** np.arange(-20, 40), 1e-4, 1e9, 0.0, -0.0]
+    yield from (pa.array([*floats, math.nan, -math.inf, None], each) for each in ("float64", "float32"))
+    yield from (pa.array([-128, 0, None, 0], "int8"), pa.array([2**64 - 1], "uint64"), pa.nulls(2, pa.float64()))
+    yield pa.array([-719_162, -1, 0, None, 20_000, 2_932_896], "date32")
+    ticks = [0, -1, None, 1000, 10**6, 10**9, 1_700_000_001, -62_135_596_800, 253_402_300_799]
+    yield from (pa.array(ticks, pa.timestamp(unit)) for unit in ("s", "ms", "us", "ns"))
+    yield from (pa.array([0], pa.timestamp("s", "+01:00")), pa.array([True, None]), pa.array(['"é"', None, ""]))
+
+
+@pytest.mark.parametrize("array", list(typed_arrays()), ids=lambda array: str(array.type))
+def test_typed_cells_are_written_like_single_ones(array):
+    cells = ColumnCells(array)
+    assert cells.texts.array.take(cells.codes).to_pylist() == list(map(values.to_text, array.to_pylist()))
+    assert cells.to_json().to_pylist() == [json.dumps(each, default=str) for each in array.to_pylist()]
 
 
 def test_blank_texts_are_those_that_python_strips():

@@ -1,5 +1,7 @@
 """Data in memory is read like the same rows in a file."""
 
+import hashlib
+import json
 import os
 import subprocess
 from pathlib import Path
@@ -58,6 +60,13 @@ def test_any_change_gives_another_digest() -> None:
     plain = pd.DataFrame(ROWS)
     changed = [plain, plain[::-1], plain[:3], plain.replace(1.5, 1.5 + 1e-15), plain.rename(columns={"size": "x"})]
     assert len({to_frame(each) for each in changed}) == len(changed)
+
+
+def test_the_digest_stays_that_of_the_rows_in_json() -> None:
+    """Otherwise a request that is repeated after an upgrade would pay for a second job."""
+    table = pa.table(ROWS | {'"é"': [[1], None, [], [2, 3]], "file": [b"\0", b"", None, b"a"]})
+    written = json.dumps(["", {}]) + "".join(json.dumps(row, default=str) for row in table.to_pylist())
+    assert to_frame(table) == f"data in memory {hashlib.sha256(written.encode()).hexdigest()[:24]}"
 
 
 @pytest.mark.slow

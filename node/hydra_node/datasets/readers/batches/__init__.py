@@ -3,5 +3,6 @@
 Python takes microseconds for each cell, and so minutes for a million rows. Here a column's distinct values are examined
 once each, and only the unusual ones one by one.
 
-A `rows.RowBatch` has a `cells.ColumnCells` for each column, whose strings are `texts.TextArray`s.
+A `rows.RowBatch` has a `cells.ColumnCells` for each column, whose strings are `texts.TextArray`s. `primitives` writes
+numbers and timestamps as such strings.
 """

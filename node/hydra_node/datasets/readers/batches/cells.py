@@ -1,5 +1,6 @@
 """The cells of one column in a batch of rows, as their distinct values and an index into those for each row."""
 
+import json
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cached_property
@@ -11,13 +12,16 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
+from hydra_node.datasets.readers.batches import primitives
 from hydra_node.datasets.readers.batches.texts import Mask, ParsedTexts, TextArray
-from hydra_node.datasets.readers.values import Recording, UnreadFile, to_text
+from hydra_node.datasets.readers.values import MAX_FLOAT32, Recording, UnreadFile, to_text
 
 ABSENT = object()
 """The cell of a row that lacks the column. An empty cell is None or "" instead."""
 _COMPOUND = (Recording, bytes, list, dict, np.ndarray)
 _ARROW_TYPES = {str: pa.string(), float: pa.float64(), int: pa.int64()}
+_STRINGS = (pa.string(), pa.large_string())
+_to_json = json.JSONEncoder(default=str).encode
 
 
 class CellError(Exception):
@@ -43,7 +47,7 @@ class ColumnCells:
     def _encoded(self) -> tuple[Any, NDArray[np.intp]]:
         cells = _as_array(self._cells) if isinstance(self._cells, list) else self._cells
         if not isinstance(cells, list):
-            if cells.type in (*_ARROW_TYPES.values(), pa.large_string(), pa.bool_()) or pa.types.is_integer(cells.type):
+            if cells.type in (*_STRINGS, pa.bool_()) or primitives.is_supported(cells.type):
                 encoded = pc.dictionary_encode(cells, null_encoding="encode")
                 return encoded.dictionary, encoded.indices.to_numpy().astype(np.intp)
             cells = cells.to_pylist()
@@ -77,10 +81,17 @@ class ColumnCells:
         np.maximum.at(rows, self.codes, np.arange(len(self.codes)))
         return rows
 
+    @property
+    def _is_primitive(self) -> bool:
+        distinct = self._encoded[0]
+        return not isinstance(distinct, list) and primitives.is_supported(distinct.type)
+
     @cached_property
     def _as_texts(self) -> tuple[TextArray, Mask]:
         distinct = self._encoded[0]
-        if isinstance(distinct, list) or distinct.type not in (pa.string(), pa.large_string()):
+        if self._is_primitive:
+            distinct = primitives.write(distinct, to_text)
+        if isinstance(distinct, list) or distinct.type not in _STRINGS:
             written = [None if each is ABSENT or isinstance(each, _COMPOUND) else to_text(each) for each in self.values]
             try:
                 distinct = pa.array(written, pa.string())
@@ -135,7 +146,7 @@ class ColumnCells:
     def _types(self) -> set[type]:
         if isinstance(self._cells, list):
             return set(map(type, self._cells))
-        is_plain = pa.types.is_primitive(self._cells.type) or self._cells.type in (pa.string(), pa.large_string())
+        is_plain = pa.types.is_primitive(self._cells.type) or self._cells.type in _STRINGS
         return set() if is_plain else set(map(type, self.values))
 
     def each(self, among: Mask) -> Iterator[tuple[int, Any]]:
@@ -166,6 +177,29 @@ class ColumnCells:
     def to_list(self) -> list[Any]:
         """Return the cell of each row."""
         return self._cells if isinstance(self._cells, list) else list(self._cells.to_pylist())
+
+    def to_numbers(self) -> NDArray[np.float64] | None:
+        """Return the number in each row, if all are plainly written and in the range of float32. Otherwise None.
+
+        This is much quicker than `parsed`, since the cells are neither compared nor normalized.
+        """
+        if isinstance(self._cells, list) or not (
+            self._cells.type in _STRINGS or primitives.is_number(self._cells.type)
+        ):
+            return None
+        try:
+            numbers: NDArray[np.float64] = self._cells.cast(pa.float64()).to_numpy()
+        except pa.ArrowInvalid:  # a word, a gap, or an integer that must be rounded
+            return None
+        return numbers if (np.abs(numbers) <= MAX_FLOAT32).all() else None
+
+    def to_json(self) -> Any:
+        """Return an Arrow array with the cell of each row as `json.dumps` writes it, with `str` as its default."""
+        if self._is_primitive:
+            written = primitives.write(self._encoded[0], _to_json, quote='"').cast(pa.large_string())
+        else:
+            written = pa.array(map(_to_json, self.values), pa.large_string())
+        return written.take(self.codes)
 
     def take(self, rows: NDArray[np.intp]) -> ColumnCells:
         """Return the cells of some rows."""

@@ -160,8 +160,11 @@ def read_parquet(file: File) -> Batches:
         yield from arrow_batches(source.schema_arrow, pieces, file.name)
 
 
-def arrow_batches(schema: Any, pieces: Iterable[Any], source_name: str) -> Batches:
-    """Turn the small record batches of an Arrow table into batches, with names for Hugging Face's `ClassLabel`s."""
+def arrow_batches(schema: Any, pieces: Iterable[tuple[Any, int]], source_name: str) -> Batches:
+    """Turn the small record batches of an Arrow table into batches, with names for Hugging Face's `ClassLabel`s.
+
+    Each of the `pieces` comes with its size in bytes.
+    """
     _require_unique(schema.names)
     changes: dict[str, Callable[[Any], Any]] = {
         name: partial(_name_classes, names=names) for name, names in declared_classes(schema).items()
@@ -176,16 +179,18 @@ def arrow_batches(schema: Any, pieces: Iterable[Any], source_name: str) -> Batch
         start = numbers.stop
 
 
-def _joined(schema: Any, pieces: Iterable[Any]) -> Iterator[Any]:
+def _joined(schema: Any, pieces: Iterable[tuple[Any, int]]) -> Iterator[Any]:
     """Concatenate record batches into larger ones, without dictionaries, so that their sizes are known."""
     plain = pa.schema(
         each.with_type(each.type.value_type) if pa.types.is_dictionary(each.type) else each for each in schema
     )
     has_dictionaries = plain.types != schema.types
     pending, size, count = [], 0, 0
-    for piece in filter(len, pieces):
+    for piece, nbytes in pieces:
+        if not len(piece):
+            continue
         pending.append(piece.cast(plain) if has_dictionaries else piece)
-        size, count = size + pending[-1].nbytes, count + len(piece)
+        size, count = size + (pending[-1].nbytes if has_dictionaries else nbytes), count + len(piece)
         if size >= MAX_BYTES or count >= _MAX_BATCH_ROWS:
             yield pa.concat_batches(pending)
             pending, size, count = [], 0, 0
@@ -233,12 +238,14 @@ def _name_classes(value: Any, names: dict[int, str]) -> Any:
     return names.get(value)
 
 
-def _within_limit(batches: Iterator[Any], limit: int) -> Iterator[Any]:
+def _within_limit(batches: Iterator[Any], limit: int) -> Iterator[tuple[Any, int]]:
+    """Yield the record batches of a file with their sizes. Raises ValueError if those add up to more than `limit`."""
     for batch in batches:
-        limit -= batch.nbytes
+        size = batch.get_total_buffer_size()  # `nbytes` takes as long as reading the batch
+        limit -= size
         if limit < 0:
             raise ValueError(f"possible decompression bomb: it expands over {_MAX_PARQUET_RATIO} times; use JSON Lines")
-        yield batch
+        yield batch, size
 
 
 def read_excel(file: File) -> Records:

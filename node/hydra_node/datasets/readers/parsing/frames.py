@@ -9,18 +9,21 @@ import hashlib
 import json
 import sys
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Protocol, runtime_checkable
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers.batches.rows import Batches, records_of
+from hydra_node.datasets.readers.batches.rows import MAX_BYTES, Batches, RowBatch
 from hydra_node.datasets.readers.parsing import formats
 from hydra_node.datasets.readers.parsing.archives import explain_read_errors
 
 _BATCH_ROWS = 256
+_MAX_PIECE_ROWS = 4096  # each may repeat a long category, which the table stores only once
 
 
 @runtime_checkable
@@ -85,7 +88,8 @@ def to_frame(data: Any, position: int | None = None) -> Frame:
 
 def read_split(table: Any, name: str) -> Batches:
     """Read one of a frame's Arrow tables, which messages call `name`."""
-    return formats.arrow_batches(table.schema, table.to_batches(_BATCH_ROWS), name)
+    size = min(_MAX_PIECE_ROWS, 1 + MAX_BYTES * len(table) // (1 + table.nbytes))
+    return formats.arrow_batches(table.schema, ((piece, piece.nbytes) for piece in table.to_batches(size)), name)
 
 
 def _is_instance(data: object, library: str, class_name: str) -> bool:
@@ -97,12 +101,21 @@ def _digest(splits: Mapping[str, Any]) -> str:
     # The values are hashed, not Arrow's bytes. Those depend on chunks, on the order of a categorical's dictionary and
     # on library versions, so that equal rows would escrow a second reward.
     digest = hashlib.sha256()
-    encode = json.JSONEncoder(default=str).encode
     for split, table in splits.items():
         digest.update(json.dumps([split, formats.declared_classes(table.schema)]).encode())
-        for _, record in records_of(read_split(table, split)):
-            digest.update(encode(record).encode())
+        for batch in read_split(table, split):
+            digest.update(_as_json(batch))
     return digest.hexdigest()
+
+
+def _as_json(batch: RowBatch) -> Any:
+    """Return a buffer with what `json.dumps` writes for each row in turn."""
+    text = partial(pa.scalar, type=pa.large_string())
+    parts = [pa.repeat(text("{"), len(batch))]
+    for place, (name, cells) in enumerate(batch.columns.items()):
+        parts += [text(f"{', ' if place else ''}{json.dumps(name)}: "), cells.to_json()]
+    rows = pc.binary_join_element_wise(*parts, text("}"), text(""))
+    return rows.buffers()[2][: pc.sum(pc.binary_length(rows)).as_py()]
 
 
 def _from_pandas(data: Any, name: str) -> Any:

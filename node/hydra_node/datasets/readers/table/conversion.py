@@ -25,6 +25,8 @@ def convert(column: Column, cells: ColumnCells, convert_cell: Callable[[Any], An
     Numbers, timestamps and texts already have their values. `convert_cell` receives each other distinct cell, which may
     be `ABSENT`, and returns its value or raises ValueError or TypeError.
     """
+    if column.kind == "number" and not column.date and (numbers := cells.to_numbers()) is not None:
+        return ConvertedCells(ColumnValues(numbers, np.arange(len(numbers))), {})
     distinct, is_settled = _evident_values(column, cells)
     errors: dict[int, Exception] = {}
     present = dict(cells.each(~is_settled))
