@@ -110,10 +110,9 @@ def spare_seconds(client: ChainClient, usual: int) -> int:
 
 def finality_seconds(client: ChainClient) -> int:
     """Return about how many seconds a block of this chain takes to become final, from recent blocks. Blocking."""
-    eth = client.rpc.w3.eth
-    latest = eth.get_block("latest")
-    final = eth.get_block(max(1, latest["number"] - finality_depth(client.deployment.chain_id)))
-    return latest["timestamp"] - final["timestamp"]
+    latest, latest_at = client.rpc.number_and_timestamp()
+    _, final_at = client.rpc.number_and_timestamp(max(1, latest - finality_depth(client.deployment.chain_id)))
+    return latest_at - final_at
 
 
 def validator_stake(client: ChainClient) -> int:

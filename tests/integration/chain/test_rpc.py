@@ -194,6 +194,16 @@ def test_wrong_chain_id_is_rejected(chain: LocalChain) -> None:
         Rpc(chain.rpc_url).check_chain(5)
 
 
+def test_blocks_are_dated_as_by_web3(chain: LocalChain) -> None:
+    rpc = Rpc(chain.rpc_url)
+    first = rpc.w3.eth.get_block(0)
+    assert rpc.number_and_timestamp(0) == (0, first["timestamp"])
+    latest, timestamp = rpc.number_and_timestamp()
+    assert timestamp == rpc.w3.eth.get_block(latest)["timestamp"]
+    with pytest.raises(RpcUnavailableError, match="does not have block"):
+        rpc.number_and_timestamp(latest + 10**6)
+
+
 def test_credentials_are_not_logged_at_debug_level(caplog: pytest.LogCaptureFixture) -> None:
     with server([(503, b""), answer(GOOD)]) as (url, _), caplog.at_level("DEBUG"):
         assert Rpc(url.replace("//", "//user:secret@")).w3.eth.chain_id == 1337

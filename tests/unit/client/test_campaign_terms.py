@@ -29,14 +29,10 @@ KINDS = {  # an item's shape, and the sizes of the default models
 
 @pytest.fixture
 def chain() -> MagicMock:
-    def get_block(which: int | str) -> dict[str, int]:
-        number = 1000 if which == "latest" else int(which)
-        return {"number": number, "timestamp": BLOCK_SECONDS * number}
-
     limits = limits_of("testnet")
     client = MagicMock(currency=HYDRA_TOKEN, ceilings=Ceilings.of(limits))
     client.deployment.chain_id = BASE_SEPOLIA
-    client.rpc.w3.eth.get_block = get_block
+    client.rpc.number_and_timestamp = lambda number=1000: (number, BLOCK_SECONDS * number)
     answers = {
         "escrow.limits": limits,
         "escrow.opening_fee": HYDRA,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc import hosted_url
-from hydra_node.chain.rpc.errors import WrongChainError
+from hydra_node.chain.rpc.errors import RpcUnavailableError, WrongChainError
 from hydra_node.chain.rpc.schema import FullBlock, parse_full_block, parse_result, to_int
 
 if TYPE_CHECKING:
@@ -109,9 +109,23 @@ class Rpc:
 
     def block_hash(self, number: int) -> str | None:
         """Return the hash of the block with this `number`, in hex, or None if the node does not have it."""
-        method = "eth_getBlockByNumber"
-        block = parse_result(method, (), self.request(method, hex(number), False))
+        block = self._find_header(hex(number))
         return block["hash"].lower() if block else None
+
+    def number_and_timestamp(self, number: int | None = None) -> tuple[int, int]:
+        """Return the number and the Unix time of a block, by default the latest.
+
+        Raises:
+            RpcUnavailableError: The node does not have the block.
+        """
+        block = self._find_header("latest" if number is None else hex(number))
+        if block is None:
+            raise RpcUnavailableError(f"{self._provider.name} does not have block {number}", remedy="try again")
+        return to_int(block["number"]), to_int(block["timestamp"])
+
+    def _find_header(self, identifier: str) -> Any:
+        method = "eth_getBlockByNumber"
+        return parse_result(method, (), self.request(method, identifier, False))
 
     def find_full_block(self, number: int) -> FullBlock | None:
         """Return the block `number` with each transaction's sender and nonce, or None if the node lacks it."""
