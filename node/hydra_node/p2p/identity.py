@@ -86,15 +86,18 @@ class Identity:
 
     Attributes:
         public_key: Raw 32-byte public key.
-        peer_id: The libp2p peer ID derived from it.
     """
 
-    __slots__ = ("_key", "peer_id", "public_key")
+    __slots__ = ("_key", "public_key")
 
     def __init__(self, key: Ed25519PrivateKey) -> None:
         self._key = key
         self.public_key: bytes = key.public_key().public_bytes_raw()
-        self.peer_id: PeerId = peer_id_of(self.public_key)
+
+    @property
+    def peer_id(self) -> PeerId:
+        """The libp2p peer ID, which is derived from the public key."""
+        return peer_id_of(self.public_key)  # on demand, since it imports a library that is slow to load
 
     def __repr__(self) -> str:
         return f"Identity({self.peer_id})"

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
 import platformdirs
-import tomlkit
 
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.session.limits import Limits, Priority
@@ -192,6 +191,8 @@ def variable_of(name: str) -> str:
 
 def update(values: Mapping[str, str | None], home: Path | None = None) -> None:
     """Write settings to the configuration file atomically, keeping its comments. The value None removes a setting."""
+    import tomlkit  # which a command that only reads the settings should not wait for
+
     path = config_file(home)
     content = filesystem.read_shared(path) if path.exists() else b""
     document = tomlkit.parse(content.decode(terminal.encoding_of(content)))

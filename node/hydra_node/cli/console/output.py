@@ -2,6 +2,8 @@
 
 A field's suffix gives its unit: `paid_wei` is an amount, `ready_at` a chain timestamp, `commit_seconds` a duration,
 `used_bytes` a size. JSON output has the raw integers; text output has "1.5 HYDRA", a date, "60 s" or "1.2 GB".
+
+Rich is slow to import, so it is loaded only for a table or a spinner.
 """
 
 import contextlib
@@ -16,10 +18,7 @@ from datetime import timedelta
 from typing import Annotated, Any
 
 import typer
-from rich.console import Console
 from rich.filesize import decimal
-from rich.markup import escape
-from rich.table import Table
 
 from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.clock import format_timestamp
@@ -56,6 +55,8 @@ class _Stage:
         if not message:
             self._shown.close()
         elif not was_shown and sys.stderr.isatty():
+            from rich.console import Console
+
             self._shown.enter_context(Console(stderr=True).status(self))
         elif not was_shown:
             ended = threading.Event()
@@ -72,6 +73,8 @@ class _Stage:
         return f"{self.message} ({timedelta(seconds=round(time.monotonic() - self._began_at))} so far)"
 
     def __rich__(self) -> str:
+        from rich.markup import escape
+
         return escape(str(self))
 
 
@@ -143,6 +146,10 @@ class Output(Options):
         if not rows:
             typer.echo(empty)
             return
+        from rich.console import Console
+        from rich.markup import escape
+        from rich.table import Table
+
         table = Table()
         for column in columns:
             # Wrap long cells: a truncated address is useless.

@@ -99,7 +99,7 @@ SLOW_LIBRARIES = {"torch", "transformers", "sklearn", "web3"}
     [
         ("", {"numpy", "eth_account"}),
         ("job", {"numpy", "eth_account"}),
-        ("balance", {"numpy", "aiohttp", "ipfshttpclient", "kademlia"}),
+        ("balance", {"numpy", "aiohttp", "ipfshttpclient", "kademlia", "rich.console", "tomlkit"}),
         ("job list", {"numpy", "aiohttp", "ipfshttpclient", "kademlia"}),
         ("job create", {"numba", "pyarrow"}),
         ("config show", {"numpy", "eth_account", "aiohttp"}),
