@@ -39,6 +39,7 @@ pytestmark = pytest.mark.slow
 
 def quote_for(client: ChainClient, reward: str, payment: PaymentOptions):
     plan = SimpleNamespace(spec=spec(steps=40), samples_per_s=100.0, input_bytes=10**6, worst_step_seconds=0.0)
+    plan.mean_cost = lambda _machines: 1.0
     return quote(client, JobRequest(model="mlp", data="rows.csv", reward=reward, payment=payment), plan)
 
 

@@ -26,6 +26,7 @@ def test_the_estimate_waits_for_the_validator_only_at_a_rate_of_one(host: Hosted
     def seconds(audit_rate: float) -> int:
         spec = digits_spec(steps=100, global_batch=160, min_trainers=16, seats=16, audit_rate=audit_rate)
         plan = SimpleNamespace(spec=spec, samples_per_s=10.0, input_bytes=10**6, worst_step_seconds=0.0)
+        plan.mean_cost = lambda _machines: 1.0
         request = JobRequest(data="rows.csv", reward=2000, payment=PaymentOptions(min_stake=100))
         return quote(host.owner.session.reader, request, plan).needs.lan_seconds
 

@@ -185,21 +185,22 @@ def plan(
         report(Busy("timing the model on this computer"))
         speed = slowdown * profiler.measure_throughput(model, train, is_warm=True)
 
-        # 4. Fit the batch, the passes, the codec and the seats to a crowd of that speed.
+        # 4. Fit the batch, the passes, the codec and the seats to a crowd of that speed. On a hosted network, one
+        # trainer can start any job.
         size = min(len(inputs.trainers) or CROWD_SEATS, MAX_SEATS) if publishes else 1
         crowd = Crowd(request.links or default_links, speed, size, _smallest_share(program))
         passes = program.spec.steps * program.spec.global_batch / len(train)
         crowd = crowd.with_caches(next((each.frozen_share for each in variants if each.is_planned), 0), passes)
-        chosen = crowd.plan(program.spec, defaults, options, request.spec)
+        starts_with_one = is_hosted and not options.min_trainers
+        alone = program.spec.replace(min_trainers=1) if starts_with_one else program.spec
+        chosen = crowd.plan(alone, defaults, options, request.spec)
         model.program = replace(program, spec=chosen)
         if "shares" not in request.spec and _is_batch_size_irrelevant(chosen, speed):
             chosen = chosen.replace(shares="equal")  # sizing could only give all work to the fastest trainer
 
-        # 5. Open a speech job to browsers if it suits them. On a hosted network, one trainer can start any job.
+        # 5. Open a speech job to browsers if it suits them.
         tab_bytes = _tab_bytes(program, variants) if variants and publishes else 0
         chosen = chosen.replace(browsers=chosen.browsers or 0 < tab_bytes < math.inf)
-        if is_hosted and not options.min_trainers:
-            chosen = chosen.replace(min_trainers=1)
 
         # 6. Build the spec from these parts.
         parts = {
