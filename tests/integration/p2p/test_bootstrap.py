@@ -1,5 +1,6 @@
 """Bootstrap peers with names, and what a node says when it cannot use one."""
 
+import asyncio
 import socket
 import time
 from dataclasses import replace
@@ -7,13 +8,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from hydra_node.p2p import tasks
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport import probe
 from hydra_node.roles.participant.diagnostics import check_bootstrap_peer
-from tests.support.p2p.peers import address_of, peer
+from tests.support.p2p.peers import TIMEOUT, address_of, peer
 
 
 async def test_node_joins_through_a_name() -> None:
@@ -42,3 +44,15 @@ async def test_each_unusable_peer_gets_its_own_cause(monkeypatch: pytest.MonkeyP
         for address, cause in causes.items():
             with pytest.raises(PeerError, match=cause):
                 await check_bootstrap_peer(address)
+
+
+def test_a_bootstrap_peer_of_the_other_ip_version_is_passed_over_on_uvloop() -> None:
+    async def join() -> bytes:
+        async with asyncio.timeout(TIMEOUT), peer() as first:
+            known = [replace(address_of(first), host="::1"), address_of(first)]
+            async with PeerNode.start(Identity.generate(), bootstrap=known) as second:
+                await second.dht.wait_first_attempt()
+                assert second.dht.contacts
+                return bytes((await second.request(first.peer_id, "echo/1", b"x")).body)
+
+    assert tasks.run(join()) == b"x"

@@ -300,7 +300,11 @@ class DhtProtocol(asyncio.DatagramProtocol):
 
     def _send(self, message: messages.Datagram, address: Address) -> None:
         if self._transport is not None and not self._transport.is_closing():
-            self._transport.sendto(messages.encode(message), (map_ipv4(self._bound, address[0]), address[1]))
+            data = messages.encode(message)
+            try:
+                self._transport.sendto(data, (map_ipv4(self._bound, address[0]), address[1]))
+            except ValueError as error:  # uvloop's answer to an address of the other IP version
+                self.error_received(error)
 
     def _send_request(self, request: Request, address: Address, *, is_repeat: bool) -> None:
         if not self.uses_udp:
