@@ -56,3 +56,9 @@ def test_a_bootstrap_peer_of_the_other_ip_version_is_passed_over_on_uvloop() -> 
                 return bytes((await second.request(first.peer_id, "echo/1", b"x")).body)
 
     assert tasks.run(join()) == b"x"
+
+
+async def test_a_node_without_contacts_takes_up_those_it_is_given() -> None:
+    async with peer() as first, peer() as second:
+        await second.dht.add_contacts([address_of(first).endpoint])
+        assert [each.port for each in second.dht.contacts] == [address_of(first).port]

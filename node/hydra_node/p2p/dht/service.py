@@ -540,7 +540,7 @@ class Dht:
 
         This does nothing on a hosted network, whose host is the only node of the DHT.
         """
-        if self._protocol.send_over_tcp is None:
+        if self._protocol.uses_udp:
             await asyncio.gather(*(self._protocol.ping(each) for each in addresses if not self._table.at(each)))
 
     async def publish(self, key: str, value: bytes, ttl: float) -> int:
