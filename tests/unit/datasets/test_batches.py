@@ -7,15 +7,17 @@ from itertools import product
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 from hydra_node.datasets import dates, sharded
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import personal_data, values
+from hydra_node.datasets.readers import ReadOptions, personal_data, values
 from hydra_node.datasets.readers.batches import rows
 from hydra_node.datasets.readers.batches.cells import ColumnCells
 from hydra_node.datasets.readers.batches.texts import TextArray
-from hydra_node.datasets.readers.parsing import delimited, headers
+from hydra_node.datasets.readers.parsing import archives, delimited, formats, headers
+from hydra_node.datasets.readers.parsing.files import File, SourceContext
 from hydra_node.datasets.readers.table.screening import PersonalDataScan
 from tests.support.ipfs.datasets import Memory, create, named_values, write_files
 
@@ -155,3 +157,25 @@ def test_batches_and_single_rows_give_the_same_dataset(tmp_path, monkeypatch):
     data, _ = create(write_files(tmp_path, {"a.csv": "\n".join(["text,label", *lines])}))
     assert named_values(data)["text"][199].endswith("word 199")
     assert sharded.write(Memory(), data.columns, data, license_name="MIT") == data.cid
+
+
+def parquet_file(folder, column):
+    pq.write_table(
+        pa.table({"x": column, "label": np.arange(len(column)) % 2}), folder / "a.parquet", compression="zstd"
+    )
+    return folder / "a.parquet"
+
+
+def count_rows(path):
+    context = SourceContext(print, ReadOptions(), lambda _: "")
+    return sum(map(len, formats.read_parquet(File(path, path.name, context))))
+
+
+def test_a_categorical_column_expands_by_its_rows_and_not_by_its_dictionary(tmp_path, monkeypatch):
+    monkeypatch.setattr(archives, "FREE_BYTES", 0)
+    with pytest.raises(ValueError, match="bomb"):
+        count_rows(parquet_file(tmp_path, pa.DictionaryArray.from_arrays([0] * 500, ["a" * 50_000])))
+    pages = pa.array([f"https://example.org/catalog/products/by-number/{n:06}" for n in range(20_000)])
+    assert (
+        count_rows(parquet_file(tmp_path, pa.DictionaryArray.from_arrays(np.arange(400_000) // 20, pages))) == 400_000
+    )

@@ -156,14 +156,25 @@ def read_parquet(file: File) -> Batches:
         # Every row of a batch may repeat a dictionary value as large as its row group.
         size = min(size, 1 + _MAX_BATCH_BYTES // (1 + max(_row_group_bytes(source.metadata), default=0)))
         limit = archives.FREE_BYTES + _MAX_PARQUET_RATIO * file.path.stat().st_size
-        pieces = _within_limit(source.iter_batches(size, use_threads=False), limit)
-        yield from arrow_batches(source.schema_arrow, pieces, file.name)
+        pieces = without_dictionaries(source.schema_arrow, source.iter_batches(size, use_threads=False))
+        yield from arrow_batches(source.schema_arrow, _within_limit(pieces, limit), file.name)
+
+
+def without_dictionaries(schema: Any, pieces: Iterable[Any]) -> Iterator[Any]:
+    """Yield record batches with the values of their categorical columns written out, so that their sizes are known.
+
+    Otherwise each has the size of a whole dictionary, however few or many of its values the rows take.
+    """
+    plain = pa.schema(
+        each.with_type(each.type.value_type) if pa.types.is_dictionary(each.type) else each for each in schema
+    )
+    return iter(pieces) if plain.types == schema.types else (piece.cast(plain) for piece in pieces)
 
 
 def arrow_batches(schema: Any, pieces: Iterable[tuple[Any, int]], source_name: str) -> Batches:
     """Turn the small record batches of an Arrow table into batches, with names for Hugging Face's `ClassLabel`s.
 
-    Each of the `pieces` comes with its size in bytes.
+    Each of the `pieces` is `without_dictionaries`, and comes with its size in bytes.
     """
     _require_unique(schema.names)
     changes: dict[str, Callable[[Any], Any]] = {
@@ -171,7 +182,7 @@ def arrow_batches(schema: Any, pieces: Iterable[tuple[Any, int]], source_name: s
     }
     changes |= {each.name: _without_nulls for each in schema if _is_list_of_objects(each.type)}
     start = 1
-    for joined in _joined(schema, pieces):
+    for joined in _joined(pieces):
         joined.validate(full=True)  # Parquet's reader does not check that strings are UTF-8
         numbers = range(start, start + len(joined))
         batch = RowBatch.of_arrays(schema.names, joined.columns, f"{source_name}, row ", numbers)
@@ -179,18 +190,14 @@ def arrow_batches(schema: Any, pieces: Iterable[tuple[Any, int]], source_name: s
         start = numbers.stop
 
 
-def _joined(schema: Any, pieces: Iterable[tuple[Any, int]]) -> Iterator[Any]:
-    """Concatenate record batches into larger ones, without dictionaries, so that their sizes are known."""
-    plain = pa.schema(
-        each.with_type(each.type.value_type) if pa.types.is_dictionary(each.type) else each for each in schema
-    )
-    has_dictionaries = plain.types != schema.types
+def _joined(pieces: Iterable[tuple[Any, int]]) -> Iterator[Any]:
+    """Concatenate record batches into larger ones."""
     pending, size, count = [], 0, 0
     for piece, nbytes in pieces:
         if not len(piece):
             continue
-        pending.append(piece.cast(plain) if has_dictionaries else piece)
-        size, count = size + (pending[-1].nbytes if has_dictionaries else nbytes), count + len(piece)
+        pending.append(piece)
+        size, count = size + nbytes, count + len(piece)
         if size >= MAX_BYTES or count >= _MAX_BATCH_ROWS:
             yield pa.concat_batches(pending)
             pending, size, count = [], 0, 0
