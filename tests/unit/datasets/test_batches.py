@@ -179,3 +179,19 @@ def test_a_categorical_column_expands_by_its_rows_and_not_by_its_dictionary(tmp_
     assert (
         count_rows(parquet_file(tmp_path, pa.DictionaryArray.from_arrays(np.arange(400_000) // 20, pages))) == 400_000
     )
+
+
+@pytest.mark.parametrize(
+    ("kind", "ticks"),
+    [
+        (pa.date32(), 2**31 - 1),  # a database's "infinity"
+        (pa.date32(), -719_528),  # the year 0
+        (pa.timestamp("us"), 2**63 - 1),
+        (pa.timestamp("us", "UTC"), 1 - 2**63),
+        (pa.duration("s"), 2**62),
+    ],
+    ids=str,
+)
+def test_a_late_date_beyond_the_calendar_is_refused_with_its_place(tmp_path, kind, ticks):
+    path = parquet_file(tmp_path, pa.array([None, *range(59), ticks, 7], kind))
+    assert "a.parquet, row 61, column 'x' cannot be read" in outcome(path)

@@ -12,6 +12,7 @@ from typing import Any, cast
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from hydra_node.datasets.errors import InvalidDataError
@@ -28,6 +29,7 @@ _BUFFER_BYTES = 1024 * 1024
 _MAX_BATCH_BYTES = 1 << 30
 _MAX_BATCH_ROWS = 1 << 16
 _MAX_PARQUET_RATIO = 2000  # dictionaries store a repeated value, such as a system prompt, only once
+_CALENDAR_ARRAYS = (pa.Date32Array, pa.Date64Array, pa.TimestampArray, pa.DurationArray)
 _FIRST_LINES = 200  # by which a list of sentences is told from a table
 _NOT_SPACE = re.compile(r"\S")
 _JSON_REMEDY = "remove any titles, comments and commas before a closing bracket"
@@ -186,8 +188,25 @@ def arrow_batches(schema: Any, pieces: Iterable[tuple[Any, int]], source_name: s
         joined.validate(full=True)  # Parquet's reader does not check that strings are UTF-8
         numbers = range(start, start + len(joined))
         batch = RowBatch.of_arrays(schema.names, joined.columns, f"{source_name}, row ", numbers)
+        for name, column in zip(schema.names, joined.columns, strict=True):
+            _check_calendar(column, name, batch.where)
         yield batch.replace({name: batch.columns[name].replace(change) for name, change in changes.items()})
         start = numbers.stop
+
+
+def _check_calendar(column: Any, name: str, where: Callable[[int], str]) -> None:
+    """Refuse a date or a duration that Arrow can hold and Python cannot, before any later step converts it."""
+    if column.null_count == len(column) or not isinstance(column, _CALENDAR_ARRAYS):
+        return
+    ticks = column.view(f"int{column.type.bit_width}")
+    for row in (pc.index(ticks, extreme).as_py() for extreme in pc.min_max(ticks).values()):
+        try:
+            column[row].as_py()
+        except OverflowError as error:
+            raise InvalidDataError(
+                f"{where(row)}, column {name!r} cannot be read: its time is outside the years 1 to 9999",
+                remedy="replace each such value, like a database's infinity, with an empty cell",
+            ) from error
 
 
 def _joined(pieces: Iterable[tuple[Any, int]]) -> Iterator[Any]:
