@@ -12,6 +12,7 @@ from unittest.mock import Mock
 
 import msgspec
 import pytest
+from aiohttp import web
 
 from harness.scripted_person import PageRefusedError, ScriptedPerson
 from hydra_node.chain.wallet.keystore import Wallet
@@ -26,6 +27,7 @@ from hydra_node.gateway.people.access import AccessApi, GroupCode, HostedPeople
 from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.server import Gateway
 from hydra_node.ipfs.ipld import unixfs
+from hydra_node.p2p import tasks
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.sponsor.campaigns import free_speech
 from hydra_node.roles.sponsor.campaigns.review import indexing
@@ -263,3 +265,18 @@ async def test_dictation_is_for_the_confirmed_is_bounded_and_leaves_nothing(page
     assert not holds(tmp_path, "a secret") and not holds(tmp_path, "heard 8") and "heard" not in caplog.text
     monkeypatch.setattr(dictation, "MAX_WAITING", 0)
     assert await status_of(dictate("Ada", b"secret")) == 503
+
+
+def test_a_model_that_has_closed_its_input_counts_as_failed_on_uvloop(tmp_path, monkeypatch):
+    deaf = "import os, time; os.read(0, 99); os.close(0); print('0', flush=True); time.sleep(60)"
+    monkeypatch.setattr(dictation, "_WORKER", ("-c", deaf))
+    api = dictation.DictationApi(Mock(), Mock())
+    monkeypatch.setattr(api, "_model_for", lambda _: tmp_path)
+
+    async def dictate_twice():
+        await api._in_turn(Mock(), b"ab")
+        await asyncio.sleep(0.1)
+        with pytest.raises(web.HTTPServiceUnavailable):
+            await api._in_turn(Mock(), b"ab")
+
+    tasks.run(dictate_twice())

@@ -104,7 +104,7 @@ class DictationApi:
                     return await asyncio.wait_for(self._transcribe(model, clip), ANSWER_SECONDS)
                 except BaseException as error:
                     await self._stop()  # or the next person could get this clip's text
-                    if not isinstance(error, OSError | ValueError):
+                    if not isinstance(error, OSError | ValueError | RuntimeError):  # uvloop's, for a closed pipe
                         raise
                     _log.warning("the shared model in %s has failed (%s)", model, type(error).__name__)
                     raise web.HTTPServiceUnavailable(text="The model has failed. Tell the organizer.") from None
