@@ -24,9 +24,11 @@ def test_each_stated_limit_is_the_enforced_one() -> None:
     stated = [int(n.replace(",", "")) * UNITS.get(unit, 1) for n, unit in re.findall(r"(\d[\d,]*) ?([A-Za-z]*)", cells)]
     assert stated == [
         *(columns.MAX_COLUMNS, columns.MAX_ROW_BYTES, formats.MAX_CLASSES, values.MAX_NAME, formats.MAX_JSON_BYTES),
-        *(excel.MAX_UNPACKED_BYTES, images.MAX_PIXELS, audio.MAX_SECONDS, annotation_files.MAX_BYTES),
-        *(archives.FREE_BYTES, archives.MAX_RATIO),
-        *(ngrams.MAX_CHARACTERS, holdout.MAX_ROWS, groups.MAX_GROUPS, inputs.MAX_NAMED_TRAINERS),
+        *(excel.MAX_UNPACKED_BYTES, images.MAX_PIXELS, audio.MAX_SECONDS, audio._MAX_CHANNELS, audio._RATES[-1]),
+        *(annotation_files.MAX_BYTES, archives.FREE_BYTES, archives.MAX_RATIO),
+        *(archives.FREE_BYTES, formats._MAX_PARQUET_RATIO),
+        *(ngrams.MAX_CHARACTERS, holdout.MAX_ROWS, groups.MAX_GROUPS, holdout.MAX_GROUP_COLUMNS),
+        inputs.MAX_NAMED_TRAINERS,
         *(items.MAX_ITEM_BYTES, items.MAX_ITEMS, items.MAX_PAYLOAD_BYTES, uploads.MAX_UPLOAD_BYTES),
         *(capacity.MAX_TOTAL_ITEMS, organizer_uploads.MAX_FILES, network.MAX_PLACES),
     ]
