@@ -11,6 +11,7 @@ import datasets
 import numpy as np
 import pandas as pd
 import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 from PIL import Image
 
@@ -147,3 +148,13 @@ def test_columns_that_a_dataset_hides_are_not_published() -> None:
     whole = datasets.Dataset.from_dict(ROWS | {"salary": [1, 2, 3, 4]})
     assert read(whole.with_format("numpy", columns=list(ROWS)[::-1])) == read(pd.DataFrame(ROWS))
     assert read(whole.with_format("numpy", columns=["size"], output_all_columns=True)) == read(whole)
+
+
+def test_a_long_table_is_read_in_each_of_arrows_layouts() -> None:
+    colors = pa.array(["red", "blue", None, "red", "a@b.org"] * 20)
+    codes = colors.dictionary_encode()
+    as_from_polars = pa.DictionaryArray.from_arrays(codes.indices, codes.dictionary.cast(pa.string_view()))
+    labels = list("aab" * 33 + "b")
+    expected = read(pa.table({"color": colors, "label": labels}), personal_data="skip")
+    for column in (colors.cast(pa.string_view()), as_from_polars, pc.run_end_encode(colors)):
+        assert read(pa.table({"color": column, "label": labels}), personal_data="skip") == expected

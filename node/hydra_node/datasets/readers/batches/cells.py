@@ -203,9 +203,11 @@ class ColumnCells:
 
     def take(self, rows: NDArray[np.intp]) -> ColumnCells:
         """Return the cells of some rows."""
-        if isinstance(self._cells, list):
-            return ColumnCells([self._cells[row] for row in rows.tolist()])
-        return ColumnCells(self._cells.take(rows))
+        if not isinstance(self._cells, list):
+            with suppress(pa.ArrowNotImplementedError):  # as for runs, and for views within lists
+                return ColumnCells(self._cells.take(rows))
+        cells = self.to_list()
+        return ColumnCells([cells[row] for row in rows.tolist()])
 
 
 def _as_array(cells: list[Any]) -> Any:

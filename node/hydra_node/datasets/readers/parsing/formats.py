@@ -30,6 +30,7 @@ _MAX_BATCH_BYTES = 1 << 30
 _MAX_BATCH_ROWS = 1 << 16
 _MAX_PARQUET_RATIO = 2000  # dictionaries store a repeated value, such as a system prompt, only once
 _CALENDAR_ARRAYS = (pa.Date32Array, pa.Date64Array, pa.TimestampArray, pa.DurationArray)
+_WITHOUT_VIEWS = {pa.string_view().id: pa.large_string(), pa.binary_view().id: pa.large_binary()}  # as polars has them
 _FIRST_LINES = 200  # by which a list of sentences is told from a table
 _NOT_SPACE = re.compile(r"\S")
 _JSON_REMEDY = "remove any titles, comments and commas before a closing bracket"
@@ -158,25 +159,30 @@ def read_parquet(file: File) -> Batches:
         # Every row of a batch may repeat a dictionary value as large as its row group.
         size = min(size, 1 + _MAX_BATCH_BYTES // (1 + max(_row_group_bytes(source.metadata), default=0)))
         limit = archives.FREE_BYTES + _MAX_PARQUET_RATIO * file.path.stat().st_size
-        pieces = without_dictionaries(source.schema_arrow, source.iter_batches(size, use_threads=False))
+        pieces = written_out(source.schema_arrow, source.iter_batches(size, use_threads=False))
         yield from arrow_batches(source.schema_arrow, _within_limit(pieces, limit), file.name)
 
 
-def without_dictionaries(schema: Any, pieces: Iterable[Any]) -> Iterator[Any]:
-    """Yield record batches with the values of their categorical columns written out, so that their sizes are known.
+def written_out(schema: Any, pieces: Iterable[Any]) -> Iterator[Any]:
+    """Yield record batches without dictionaries and views, so that their sizes are known.
 
     Otherwise each has the size of a whole dictionary, however few or many of its values the rows take.
     """
-    plain = pa.schema(
-        each.with_type(each.type.value_type) if pa.types.is_dictionary(each.type) else each for each in schema
-    )
-    return iter(pieces) if plain.types == schema.types else (piece.cast(plain) for piece in pieces)
+    if not any(pa.types.is_dictionary(each) or each.id in _WITHOUT_VIEWS for each in schema.types):
+        return iter(pieces)
+    return (pa.record_batch(list(map(_written_out, piece.columns)), schema.names) for piece in pieces)
+
+
+def _written_out(column: Any) -> Any:
+    if pa.types.is_dictionary(column.type):
+        return _written_out(column.dictionary).take(column.indices)
+    return column.cast(_WITHOUT_VIEWS[column.type.id]) if column.type.id in _WITHOUT_VIEWS else column
 
 
 def arrow_batches(schema: Any, pieces: Iterable[tuple[Any, int]], source_name: str) -> Batches:
     """Turn the small record batches of an Arrow table into batches, with names for Hugging Face's `ClassLabel`s.
 
-    Each of the `pieces` is `without_dictionaries`, and comes with its size in bytes.
+    Each of the `pieces` is `written_out`, and comes with its size in bytes.
     """
     _require_unique(schema.names)
     changes: dict[str, Callable[[Any], Any]] = {

@@ -89,7 +89,7 @@ def to_frame(data: Any, position: int | None = None) -> Frame:
 def read_split(table: Any, name: str) -> Batches:
     """Read one of a frame's Arrow tables, which messages call `name`."""
     size = min(_MAX_PIECE_ROWS, 1 + MAX_BYTES * len(table) // (1 + table.nbytes))
-    pieces = formats.without_dictionaries(table.schema, table.to_batches(size))
+    pieces = formats.written_out(table.schema, table.to_batches(size))
     return formats.arrow_batches(table.schema, ((piece, piece.nbytes) for piece in pieces), name)
 
 
