@@ -80,7 +80,7 @@ def to_frame(data: Any, position: int | None = None) -> Frame:
             splits = {"": _from_pandas(data, name)}
         else:
             splits = {"": pa.RecordBatchReader.from_stream(data).read_all()}
-        frame = Frame(f"data in memory {_digest(splits)[:24]}")
+        frame = Frame(f"data in memory {_digest(splits, name)[:24]}")
     frame.label = name
     frame.splits = splits
     return frame
@@ -98,13 +98,13 @@ def _is_instance(data: object, library: str, class_name: str) -> bool:
     return isinstance(data, getattr(sys.modules.get(library), class_name, ()))
 
 
-def _digest(splits: Mapping[str, Any]) -> str:
+def _digest(splits: Mapping[str, Any], name: str) -> str:
     # The values are hashed, not Arrow's bytes. Those depend on chunks, on the order of a categorical's dictionary and
     # on library versions, so that equal rows would escrow a second reward.
     digest = hashlib.sha256()
     for split, table in splits.items():
         digest.update(json.dumps([split, formats.declared_classes(table.schema)]).encode())
-        for batch in read_split(table, split):
+        for batch in read_split(table, f"{name}, split {split!r}" if split else name):
             digest.update(_as_json(batch))
     return digest.hexdigest()
 
