@@ -16,7 +16,7 @@ from hydra_node.datasets.readers import ReadOptions, personal_data, values
 from hydra_node.datasets.readers.batches import rows
 from hydra_node.datasets.readers.batches.cells import ColumnCells
 from hydra_node.datasets.readers.batches.texts import TextArray
-from hydra_node.datasets.readers.parsing import archives, delimited, formats, headers
+from hydra_node.datasets.readers.parsing import archives, delimited, files, formats, headers
 from hydra_node.datasets.readers.parsing.files import File, SourceContext
 from hydra_node.datasets.readers.table.screening import PersonalDataScan
 from tests.support.ipfs.datasets import Memory, create, named_values, write_files
@@ -195,3 +195,16 @@ def test_a_categorical_column_expands_by_its_rows_and_not_by_its_dictionary(tmp_
 def test_a_late_date_beyond_the_calendar_is_refused_with_its_place(tmp_path, kind, ticks):
     path = parquet_file(tmp_path, pa.array([None, *range(59), ticks, 7], kind))
     assert "a.parquet, row 61, column 'x' cannot be read" in outcome(path)
+
+
+def test_a_line_that_is_too_long_is_refused_within_a_block_too(tmp_path, monkeypatch):
+    monkeypatch.setattr(headers, "MAX_TOP_ROWS", 25)
+    for module in (delimited, files):
+        monkeypatch.setattr(module, "MAX_ROW_BYTES", 20_000)
+    path = write_files(tmp_path, {"a.csv": "text,label\n" + "a b,x\n" * 100 + "a" * 21_000 + ",y\n"})
+    assert "a line exceeds 20,000 characters" in outcome(path)
+
+
+def test_the_limits_of_classes_are_named(tmp_path):
+    path = write_files(tmp_path, {"a.csv": "x,label\n" + "".join(f"{n / 7},{'ab'[n % 2] * 201}\n" for n in range(9))})
+    assert "at most 50,000 of 200 characters" in outcome(path)

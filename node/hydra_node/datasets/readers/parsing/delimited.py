@@ -105,11 +105,12 @@ def read_rows(file: File) -> Generator[Row | LineBlock]:
             yield row
         size = min(max(batches.MAX_BYTES, _COLUMN_CHARACTERS * width), MAX_ROW_BYTES // 2)
         while body.is_past_top() and (lines := text.read(size) + next(lines_of(text), "")):
-            if block := body.read_block(lines, width):
+            if len(lines) < MAX_ROW_BYTES and (block := body.read_block(lines, width)):
                 yield block
             else:  # its last row may go on after it
                 rest = io.StringIO(lines, newline="")
-                yield from body.read(chain(rest, lines_of(text)), lambda: rest.tell() == len(lines))  # noqa: B023
+                remaining = chain(lines_of(rest), lines_of(text))
+                yield from body.read(remaining, lambda: rest.tell() == len(lines))  # noqa: B023
     body.report()
 
 

@@ -485,9 +485,10 @@ class Table:
     def _observe(self, batch: RowBatch, numbers: NDArray[np.intp]) -> None:
         """Add a batch, whose rows have these `numbers`, to the profiles and to the search for personal data."""
         errors = []
-        for name, cells in batch.columns.items():
+        for name in batch.columns:  # first, so that too many are refused before any is examined
             if name not in self.profiles:
                 self._add_profile(name, batch)
+        for name, cells in batch.columns.items():
             if name in self.options.drop:
                 continue
             try:
@@ -639,7 +640,10 @@ class Table:
             reason = "classes must be names or whole numbers"
             raise _invalid(profile.first["fraction"], name, reason, "pass --label-kind number for regression")
         if len(profile.names) > profile.max_names or profile.most_characters > values.MAX_NAME:
-            raise _invalid(self.name, name, "the values are too many or too long to be classes; see --label")
+            limits = f"at most {profile.max_names:,} of {values.MAX_NAME} characters each"
+            raise _invalid(
+                self.name, name, f"the values are too many or too long to be classes ({limits}); see --label"
+            )
         # "NA" or "None" is a real category unless the source also uses it for missing numbers.
         names = profile.names | (profile.placeholders - self.missing_spellings)
         if role == "label":
