@@ -17,14 +17,16 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.datasets.sealed import UnsealingSource
-from hydra_node.datasets.sharded import open_dataset
+from hydra_node.datasets.sharded import DatasetReader, open_dataset
 from hydra_node.events import Busy, Listener, Notice, Topic
 from hydra_node.ipfs.atomic_files import atomic_create
+from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.kubo.store_client import StoreClient
 from hydra_node.roles.participant import kubo
 from hydra_node.roles.participant.own_host import readable_collections
-from hydra_node.roles.participant.stored_datasets import successor_of
+from hydra_node.roles.participant.stored_datasets import stored_lineage, successor_of
 from hydra_node.roles.participant.withdrawals import CurrentDataset, apply_withdrawals
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
@@ -45,11 +47,29 @@ def reachable_chain(session: Session) -> ChainClient | None:
         return None
 
 
+def earlier_store_of(session: Session, cid: Cid) -> BlockStore | None:
+    """Return the block store from before the user joined a network, if it has the dataset `cid` and the node does not.
+
+    Nothing may be copied from it into the node's store, whose peers could then fetch it. A dataset with contributors'
+    rows does not count, because this network's chain cannot tell which of them were withdrawn.
+    """
+    folder = session.node_folder.parent / "store"
+    if session.joined_network is None or not folder.is_dir() or WalletNode(session).block_store().has(cid):
+        return None
+    store = BlockStore(folder)
+    return store if store.is_pinned(cid) and stored_lineage(store, cid) is None else None
+
+
 def current_dataset(session: Session, cid: Cid) -> CurrentDataset:
     """Download the dataset `cid`, and return a version of it without the rows that contributors have withdrawn by now.
 
     If the chain cannot be asked about withdrawals, this only warns. See `apply_withdrawals`.
     """
+    if earlier_store_of(session, cid):
+        raise InvalidDataError(
+            "the dataset was created before this machine joined its network, and is kept from that network",
+            remedy=f"use the original files, or those from: hydra-node dataset pull {cid} --out FOLDER",
+        )
     client = reachable_chain(session)
     store = WalletNode(session).block_store()
     named, cid = cid, successor_of(store, cid)
@@ -112,19 +132,25 @@ def export(session: Session, dataset: str, path: Path) -> int:
         raise InvalidDataError(f"cannot write {path}", expected="a folder, or a name that ends in .parquet or .csv")
     cid = Cid.parse(dataset)
 
-    def write(ipfs: IpfsClient) -> int:
-        data = open_dataset(UnsealingSource(ipfs, session.node_folder), cid)
-        session.report(Busy("waiting for the download"))
-        ipfs.pin(cid, timeout=PULL_TIMEOUT)
+    def write(data: DatasetReader) -> int:
         session.report(Busy(f"writing {path.name}"))
         write_files(data, temporary)
         return len(data)
 
+    def fetch_and_write(ipfs: IpfsClient) -> int:
+        data = open_dataset(UnsealingSource(ipfs, session.node_folder), cid)
+        session.report(Busy("waiting for the download"))
+        ipfs.pin(cid, timeout=PULL_TIMEOUT)
+        return write(data)
+
     # A folder must be new too. Among the files of an earlier export, withdrawn recordings would survive.
     with atomic_create(path) as temporary:
-        kubo.fetch_dataset(session, cid)
-        cid = Cid.parse(current_dataset(session, cid).cid)
-        count = run_with_peers(session, write)
+        if earlier := earlier_store_of(session, cid):
+            count = write(open_dataset(StoreClient(earlier), cid))
+        else:
+            kubo.fetch_dataset(session, cid)
+            cid = Cid.parse(current_dataset(session, cid).cid)
+            count = run_with_peers(session, fetch_and_write)
     text = f"{pluralize(count, 'item')} written to {path}"
     session.report(Notice(text, Topic.DATASET_EXPORTED, details={"cid": str(cid), "items": count}))
     return count

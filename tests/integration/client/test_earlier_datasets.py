@@ -1,0 +1,26 @@
+"""Each network has its own block store, so that joining one shows it nothing that was stored before."""
+
+from pathlib import Path
+
+import pytest
+
+from hydra_node import Client, Config, HydraError, JobRequest
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.session.node import WalletNode
+from hydra_node.session.session import Session
+
+
+def test_a_dataset_from_before_joining_is_pulled_but_not_served(tmp_path: Path, monkeypatch) -> None:
+    config = Config(home=tmp_path / "home")
+    file = tmp_path / "rows.csv"
+    file.write_text("x,label\n" + "".join(f"{x / 7},{'low' if x < 30 else 'high'}\n" for x in range(60)))
+    dataset = Client(config).create_dataset(file)
+    dataset.export(tmp_path / "before.csv")
+
+    monkeypatch.setattr(Session, "joined_network", "network-later")
+    client = Client(config)
+    assert client.dataset(dataset.cid).export(tmp_path / "after.csv") == 60
+    assert (tmp_path / "after.csv").read_bytes() == (tmp_path / "before.csv").read_bytes()
+    with pytest.raises(HydraError, match=f"before this machine joined.*dataset pull {dataset.cid}"):
+        client.plan_job(JobRequest(model="mlp", data=dataset.cid), local=True)
+    assert not WalletNode(client.session).block_store().has(Cid.parse(dataset.cid))
