@@ -275,7 +275,8 @@ def test_a_model_that_has_closed_its_input_counts_as_failed_on_uvloop(tmp_path, 
 
     async def dictate_twice():
         await api._in_turn(Mock(), b"ab")
-        await asyncio.sleep(0.1)
+        with contextlib.suppress(ConnectionError):
+            await asyncio.wait_for(api._process.stdin.wait_closed(), 20)
         with pytest.raises(web.HTTPServiceUnavailable):
             await api._in_turn(Mock(), b"ab")
 
