@@ -21,11 +21,6 @@ from hydra_node.p2p import tasks
 from hydra_node.system import allocator, filesystem, processes, supervisor
 
 RETRY_SECONDS = 10.0
-SWITCH_SECONDS = 0.001
-"""The interval at which Python switches threads in the host's process, for `sys.setswitchinterval`.
-
-It is short, so that a thread that executes contracts does not delay the event loop, which relays members' traffic.
-"""
 
 _log = logging.getLogger("hydra_node.hosting")
 
@@ -48,7 +43,6 @@ def main() -> None:
     processes.disable_imports_from_cwd()
     processes.allow_many_open_files()
     allocator.retain_freed_memory()  # otherwise each thread's own heap grows to the largest request that it has served
-    sys.setswitchinterval(SWITCH_SECONDS)
     with only_one:
         tasks.run(_run_until_stopped(folder))
 

@@ -9,6 +9,7 @@ wrap errors in an ExceptionGroup, so the body of `async with PeerNode.start(...)
 import asyncio
 import contextlib
 import logging
+import sys
 from collections.abc import AsyncIterator, Coroutine, Iterable
 from typing import Any, Self
 
@@ -102,10 +103,20 @@ MAX_THREADS = 64
 
 Python's default is the number of cores plus 4. A few long transfers would occupy all of those, and stall the node.
 """
+SWITCH_SECONDS = 0.001
+"""The longest time for which a busy thread keeps the interpreter's lock from the event loop.
+
+uvloop gives up the lock about eight times in each turn. At Python's default of 5 ms, a thread that decodes a document
+or executes a contract therefore delays every turn by 40 ms.
+"""
 
 
 def run[T](main: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine like `asyncio.run`, on uvloop if available."""
+    """Run a coroutine like `asyncio.run`, on uvloop if available.
+
+    This lowers the whole process's `sys.setswitchinterval` to `SWITCH_SECONDS`.
+    """
+    sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_SECONDS))
     loop_factory = None
     with contextlib.suppress(ImportError):  # uvloop does not support Windows
         import uvloop
