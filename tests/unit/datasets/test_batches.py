@@ -16,7 +16,7 @@ from hydra_node.datasets.readers import ReadOptions, personal_data, values
 from hydra_node.datasets.readers.batches import rows
 from hydra_node.datasets.readers.batches.cells import ColumnCells
 from hydra_node.datasets.readers.batches.texts import TextArray
-from hydra_node.datasets.readers.parsing import archives, delimited, files, formats, headers
+from hydra_node.datasets.readers.parsing import archives, delimited, files, formats, frames, headers
 from hydra_node.datasets.readers.parsing.files import File, SourceContext
 from hydra_node.datasets.readers.table.screening import PersonalDataScan
 from tests.support.ipfs.datasets import Memory, create, named_values, write_files
@@ -179,6 +179,32 @@ def test_a_categorical_column_expands_by_its_rows_and_not_by_its_dictionary(tmp_
     assert (
         count_rows(parquet_file(tmp_path, pa.DictionaryArray.from_arrays(np.arange(400_000) // 20, pages))) == 400_000
     )
+
+
+NESTINGS = {
+    "list": lambda cells: pa.ListArray.from_arrays(range(len(cells) + 1), cells),
+    "large list": lambda cells: pa.LargeListArray.from_arrays(range(len(cells) + 1), cells),
+    "fixed list": lambda cells: pa.FixedSizeListArray.from_arrays(cells, 1),
+    "object": lambda cells: pa.StructArray.from_arrays([cells], ["name"]),
+    "list of objects": lambda cells: NESTINGS["list"](NESTINGS["object"](cells)),
+    "map": lambda cells: pa.MapArray.from_arrays(range(len(cells) + 1), ["key"] * len(cells), cells),
+}
+
+
+@pytest.mark.parametrize("nest", NESTINGS.values(), ids=NESTINGS)
+def test_categories_inside_a_cell_expand_by_their_rows_too(tmp_path, monkeypatch, nest):
+    monkeypatch.setattr(archives, "FREE_BYTES", 0)
+    with pytest.raises(ValueError, match="bomb"):
+        count_rows(parquet_file(tmp_path, nest(pa.DictionaryArray.from_arrays([0] * 500, ["a" * 50_000]))))
+
+
+@pytest.mark.parametrize("nest", NESTINGS.values(), ids=NESTINGS)
+@pytest.mark.parametrize("kind", [pa.string(), pa.string_view()], ids=str)
+def test_categories_and_views_inside_a_cell_read_like_plain_strings(nest, kind):
+    names = ["low", None, "a name that is too long to stand in its view", "low"]
+    categories = pa.DictionaryArray.from_arrays([0, None, 1, 0], pa.array(names[::2], kind))
+    layouts = (pa.array(names), pa.array(names, kind), categories)
+    assert len({frames.to_frame(pa.table({"x": nest(each)})) for each in layouts}) == 1
 
 
 @pytest.mark.parametrize(

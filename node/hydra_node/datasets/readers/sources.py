@@ -17,7 +17,7 @@ from hydra_node.datasets.readers import ReadOptions, Report, column_roles, hub
 from hydra_node.datasets.readers import media as media_files
 from hydra_node.datasets.readers.batches import rows as batches
 from hydra_node.datasets.readers.batches.rows import Batches, Records, RowBatch
-from hydra_node.datasets.readers.parsing import excel, formats, frames, records
+from hydra_node.datasets.readers.parsing import arrow, excel, formats, frames, records
 from hydra_node.datasets.readers.parsing.archives import ARCHIVES, Extractor, explain_read_errors, format_of
 from hydra_node.datasets.readers.parsing.files import File, SourceContext
 from hydra_node.datasets.readers.parsing.formats import TABLES
@@ -375,7 +375,7 @@ class _FrameSource(Source):
     def _rows(self) -> Generator[batches.Located | RowBatch]:
         for split, table in self._splits.items():
             name = f"{self.name}, split {split!r}" if split else self.name
-            self.context.names |= formats.class_names(table.schema)
+            self.context.names |= arrow.class_names(table.schema)
             with explain_read_errors(name):
                 yield from self._plain_rows(frames.read_split(table, name), Path())
 

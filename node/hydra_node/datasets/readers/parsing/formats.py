@@ -2,22 +2,18 @@
 
 import json
 import re
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
-from functools import partial
 from itertools import chain, islice, zip_longest
 from pathlib import Path
 from typing import Any, cast
 
 import numpy as np
-import pyarrow as pa
-import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers.batches.rows import MAX_BYTES, Batches, Located, Records, RowBatch
-from hydra_node.datasets.readers.parsing import archives, delimited, excel, headers, records
+from hydra_node.datasets.readers.batches.rows import Batches, Located, Records, RowBatch
+from hydra_node.datasets.readers.parsing import archives, arrow, delimited, excel, headers, records
 from hydra_node.datasets.readers.parsing.files import File
 from hydra_node.datasets.readers.values import to_text
 from hydra_node.system import file_names
@@ -27,10 +23,7 @@ MAX_JSON_BYTES = 256 * 1024 * 1024
 TEXT_CHARACTERS = 16_384
 _BUFFER_BYTES = 1024 * 1024
 _MAX_BATCH_BYTES = 1 << 30
-_MAX_BATCH_ROWS = 1 << 16
 _MAX_PARQUET_RATIO = 2000  # dictionaries store a repeated value, such as a system prompt, only once
-_CALENDAR_ARRAYS = (pa.Date32Array, pa.Date64Array, pa.TimestampArray, pa.DurationArray)
-_WITHOUT_VIEWS = {pa.string_view().id: pa.large_string(), pa.binary_view().id: pa.large_binary()}  # as polars has them
 _FIRST_LINES = 200  # by which a list of sentences is told from a table
 _NOT_SPACE = re.compile(r"\S")
 _JSON_REMEDY = "remove any titles, comments and commas before a closing bracket"
@@ -49,7 +42,7 @@ def read_csv(file: File) -> Rows:
             return
         written, first_rows = headers.name_columns(file, top, "line")
         names = [name or f"Unnamed: {i}" for i, name in enumerate(written)]
-        _require_unique(names)
+        headers.require_unique(names)
         for each in chain(first_rows, rows):
             if isinstance(each, headers.Row):
                 yield _checked_place(file, each, written), dict(zip(names, each.cells, strict=True))
@@ -71,16 +64,10 @@ def _checked_place(file: File, row: headers.Row, header: list[str]) -> str:
     return where
 
 
-def _require_unique(names: list[str]) -> None:
-    repeated = [name for name, count in Counter(names).items() if count > 1]
-    if repeated:
-        raise ValueError(f"duplicate column {repeated[0]!r}")
-
-
 def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     fields = dict(pairs)
     if len(fields) < len(pairs):
-        _require_unique([name for name, _ in pairs])
+        headers.require_unique([name for name, _ in pairs])
     return fields
 
 
@@ -154,120 +141,13 @@ def _row_group_bytes(metadata: Any) -> list[int]:
 def read_parquet(file: File) -> Batches:
     """Yield the rows of a Parquet file in batches of a bounded size."""
     with pq.ParquetFile(file.path, buffer_size=_BUFFER_BYTES, pre_buffer=False) as source:
-        file.context.names |= class_names(source.schema_arrow)
+        file.context.names |= arrow.class_names(source.schema_arrow)
         size = min(256, 1 + _BUFFER_BYTES * source.metadata.num_rows // (1 + parquet_bytes(file.path)))
         # Every row of a batch may repeat a dictionary value as large as its row group.
         size = min(size, 1 + _MAX_BATCH_BYTES // (1 + max(_row_group_bytes(source.metadata), default=0)))
         limit = archives.FREE_BYTES + _MAX_PARQUET_RATIO * file.path.stat().st_size
-        pieces = written_out(source.schema_arrow, source.iter_batches(size, use_threads=False))
-        yield from arrow_batches(source.schema_arrow, _within_limit(pieces, limit), file.name)
-
-
-def written_out(schema: Any, pieces: Iterable[Any]) -> Iterator[Any]:
-    """Yield record batches without dictionaries and views, so that their sizes are known.
-
-    Otherwise each has the size of a whole dictionary, however few or many of its values the rows take.
-    """
-    if not any(pa.types.is_dictionary(each) or each.id in _WITHOUT_VIEWS for each in schema.types):
-        return iter(pieces)
-    return (pa.record_batch(list(map(_written_out, piece.columns)), schema.names) for piece in pieces)
-
-
-def _written_out(column: Any) -> Any:
-    if pa.types.is_dictionary(column.type):
-        return _written_out(column.dictionary).take(column.indices)
-    return column.cast(_WITHOUT_VIEWS[column.type.id]) if column.type.id in _WITHOUT_VIEWS else column
-
-
-def arrow_batches(schema: Any, pieces: Iterable[tuple[Any, int]], source_name: str) -> Batches:
-    """Turn the small record batches of an Arrow table into batches, with names for Hugging Face's `ClassLabel`s.
-
-    Each of the `pieces` is `written_out`, and comes with its size in bytes.
-    """
-    _require_unique(schema.names)
-    changes: dict[str, Callable[[Any], Any]] = {
-        name: partial(_name_classes, names=names) for name, names in declared_classes(schema).items()
-    }
-    changes |= {each.name: _without_nulls for each in schema if _is_list_of_objects(each.type)}
-    start = 1
-    for joined in _joined(pieces):
-        joined.validate(full=True)  # Parquet's reader does not check that strings are UTF-8
-        numbers = range(start, start + len(joined))
-        batch = RowBatch.of_arrays(schema.names, joined.columns, f"{source_name}, row ", numbers)
-        for name, column in zip(schema.names, joined.columns, strict=True):
-            _check_calendar(column, name, batch.where)
-        yield batch.replace({name: batch.columns[name].replace(change) for name, change in changes.items()})
-        start = numbers.stop
-
-
-def _check_calendar(column: Any, name: str, where: Callable[[int], str]) -> None:
-    """Refuse a date or a duration that Arrow can hold and Python cannot, before any later step converts it."""
-    if column.null_count == len(column) or not isinstance(column, _CALENDAR_ARRAYS):
-        return
-    ticks = column.view(f"int{column.type.bit_width}")
-    for row in (pc.index(ticks, extreme).as_py() for extreme in pc.min_max(ticks).values()):
-        try:
-            column[row].as_py()
-        except OverflowError as error:
-            raise InvalidDataError(
-                f"{where(row)}, column {name!r} cannot be read: its time is outside the years 1 to 9999",
-                remedy="replace each such value, like a database's infinity, with an empty cell",
-            ) from error
-
-
-def _joined(pieces: Iterable[tuple[Any, int]]) -> Iterator[Any]:
-    """Concatenate record batches into larger ones."""
-    pending, size, count = [], 0, 0
-    for piece, nbytes in pieces:
-        if not len(piece):
-            continue
-        pending.append(piece)
-        size, count = size + nbytes, count + len(piece)
-        if size >= MAX_BYTES or count >= _MAX_BATCH_ROWS:
-            yield pa.concat_batches(pending)
-            pending, size, count = [], 0, 0
-    if pending:
-        yield pa.concat_batches(pending)
-
-
-def _is_list_of_objects(arrow_type: Any) -> bool:
-    return isinstance(arrow_type, pa.ListType | pa.LargeListType) and pa.types.is_struct(arrow_type.value_type)
-
-
-def _without_nulls(value: Any) -> Any:
-    """Remove the null fields that Parquet gives each object. A tool call would gain the arguments of other tools."""
-    if isinstance(value, dict):
-        return {name: _without_nulls(each) for name, each in value.items() if each is not None}
-    if isinstance(value, list):
-        return list(map(_without_nulls, value))
-    return value
-
-
-def class_names(schema: Any) -> dict[str, tuple[str, ...]]:
-    """Return the class names that an Arrow schema declares, by column."""
-    return {column: tuple(names.values()) for column, names in declared_classes(schema).items()}
-
-
-def declared_classes(schema: Any) -> dict[str, dict[int, str]]:
-    """Return the names by index for each column that Hugging Face's metadata calls a `ClassLabel` or a list of them."""
-    info = json.loads((schema.metadata or {}).get(b"huggingface", "{}")).get("info", {})
-    classes = {}
-    for column in schema.names:
-        feature = (info.get("features") or {}).get(column)
-        match feature:
-            case {"feature": item} | [item]:
-                feature = item
-        if isinstance(feature, dict) and feature.get("_type") == "ClassLabel":
-            names = feature["names"]
-            counts = Counter[Any](names)  # ImageNet has two classes called "crane"
-            classes[column] = {i: f"{name} ({i})" if counts[name] > 1 else str(name) for i, name in enumerate(names)}
-    return classes
-
-
-def _name_classes(value: Any, names: dict[int, str]) -> Any:
-    if isinstance(value, list):
-        return [names.get(index) for index in value]
-    return names.get(value)
+        pieces = arrow.written_out(source.schema_arrow, source.iter_batches(size, use_threads=False))
+        yield from arrow.to_batches(source.schema_arrow, _within_limit(pieces, limit), file.name)
 
 
 def _within_limit(batches: Iterator[Any], limit: int) -> Iterator[tuple[Any, int]]:
@@ -293,7 +173,7 @@ def read_excel(file: File) -> Records:
         if not top:
             return
         names, first_rows = headers.name_columns(file, top, "row")
-        _require_unique(list(filter(None, names)))
+        headers.require_unique(list(filter(None, names)))
         for number, cells in chain(first_rows, filled):
             pairs = enumerate(zip_longest(names, cells, fillvalue=""))
             record = {name or f"Unnamed: {i}": cell for i, (name, cell) in pairs if name or cell}

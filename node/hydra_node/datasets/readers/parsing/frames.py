@@ -19,7 +19,7 @@ import pyarrow.compute as pc
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers.batches.rows import MAX_BYTES, Batches, RowBatch
-from hydra_node.datasets.readers.parsing import formats
+from hydra_node.datasets.readers.parsing import arrow
 from hydra_node.datasets.readers.parsing.archives import explain_read_errors
 
 _BATCH_ROWS = 256
@@ -89,8 +89,8 @@ def to_frame(data: Any, position: int | None = None) -> Frame:
 def read_split(table: Any, name: str) -> Batches:
     """Read one of a frame's Arrow tables, which messages call `name`."""
     size = min(_MAX_PIECE_ROWS, 1 + MAX_BYTES * len(table) // (1 + table.nbytes))
-    pieces = formats.written_out(table.schema, table.to_batches(size))
-    return formats.arrow_batches(table.schema, ((piece, piece.nbytes) for piece in pieces), name)
+    pieces = arrow.written_out(table.schema, table.to_batches(size))
+    return arrow.to_batches(table.schema, ((piece, piece.nbytes) for piece in pieces), name)
 
 
 def _is_instance(data: object, library: str, class_name: str) -> bool:
@@ -103,7 +103,7 @@ def _digest(splits: Mapping[str, Any], name: str) -> str:
     # on library versions, so that equal rows would escrow a second reward.
     digest = hashlib.sha256()
     for split, table in splits.items():
-        digest.update(json.dumps([split, formats.declared_classes(table.schema)]).encode())
+        digest.update(json.dumps([split, arrow.declared_classes(table.schema)]).encode())
         for batch in read_split(table, f"{name}, split {split!r}" if split else name):
             digest.update(_as_json(batch))
     return digest.hexdigest()

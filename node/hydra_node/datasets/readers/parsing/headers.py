@@ -256,3 +256,10 @@ def _cell(row: Row, place: int) -> str:
 
 def _to_number(cell: str) -> float | None:
     return values.parse(cell)[1] if len(cell) <= values.MAX_NAME else None
+
+
+def require_unique(names: list[str]) -> None:
+    """Raise ValueError if two columns have the same name."""
+    repeated = [name for name, count in Counter(names).items() if count > 1]
+    if repeated:
+        raise ValueError(f"duplicate column {repeated[0]!r}")
