@@ -83,14 +83,11 @@ class DagBudget:
         Blocking; raises TooLargeError if they have more than `max_bytes`.
         """
         with self._lock:
-            awaited = []
-            for cid in self._awaited:
-                try:
-                    self._bytes += self._store.size(cid)
-                    self._blocks += 1
-                except BlockNotFoundError:
-                    awaited.append(cid)
-            self._awaited = awaited
+            sizes = self._store.sizes(self._awaited)
+            arrived = [size for size in sizes if size is not None]
+            self._bytes += sum(arrived)
+            self._blocks += len(arrived)
+            self._awaited = [cid for cid, size in zip(self._awaited, sizes, strict=True) if size is None]
         if self._max_bytes and self._bytes > self._max_bytes:
             raise TooLargeError("the content is larger than declared", expected=f"at most {self._max_bytes:,} bytes")
         return self._blocks

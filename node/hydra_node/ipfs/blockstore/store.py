@@ -176,7 +176,7 @@ class BlockStore:
 
     def has(self, cid: Cid) -> bool:
         """Return whether the block is present, without verifying it."""
-        return self._path(cid.digest).is_file()
+        return os.path.isfile(self._file_name(cid.digest))  # noqa: PTH113
 
     def missing(self, cids: Iterable[Cid]) -> list[Cid]:
         """Return the CIDs among `cids` that the store lacks, each once."""
@@ -184,10 +184,20 @@ class BlockStore:
 
     def size(self, cid: Cid) -> int:
         """Return the block size in bytes, or raise BlockNotFoundError."""
-        try:
-            return self._path(cid.digest).stat().st_size
-        except FileNotFoundError as error:
-            raise BlockNotFoundError(f"block {cid} is not in {self.directory}") from error
+        [size] = self.sizes([cid])
+        if size is None:
+            raise BlockNotFoundError(f"block {cid} is not in {self.directory}")
+        return size
+
+    def sizes(self, cids: Iterable[Cid]) -> list[int | None]:
+        """Return the size in bytes of each block, or None for one that the store lacks."""
+        sizes: list[int | None] = []
+        for cid in cids:
+            try:
+                sizes.append(os.path.getsize(self._file_name(cid.digest)))  # noqa: PTH202
+            except FileNotFoundError:
+                sizes.append(None)
+        return sizes
 
     def used_bytes(self) -> int:
         """Return the total size of the stored blocks."""
@@ -363,8 +373,12 @@ class BlockStore:
     # Files
 
     def _path(self, digest: bytes) -> Path:
+        return Path(self._file_name(digest))
+
+    def _file_name(self, digest: bytes) -> str:
+        # A download looks for thousands of blocks each second, and building a Path takes longer than looking.
         name = digest.hex()
-        return self._blocks / name[:2] / name
+        return f"{self._blocks}{os.sep}{name[:2]}{os.sep}{name}"
 
     def _locked(self) -> contextlib.AbstractContextManager[object]:
         # Use a new FileLock each time: a shared one is reentrant, even across threads.

@@ -34,6 +34,7 @@ MAX_STEP_BYTES = 256 << 10
 
 The limit leaves room for the signatures and votes of the largest possible number of trainers.
 """
+_NOT_CANONICAL = "the evidence is not encoded canonically"
 
 
 class InvalidStepError(HydraError):
@@ -135,13 +136,23 @@ def decode_canonical[T](data: bytes | memoryview, kind: type[T]) -> T:
     Raises:
         InvalidEvidenceError: The data is malformed or not canonical.
     """
+    value = _decode(data, kind)
+    if msgspec.msgpack.encode(value, order="deterministic") != data:
+        raise InvalidEvidenceError(_NOT_CANONICAL)
+    return value
+
+
+def _decode[T](data: bytes | memoryview, kind: type[T]) -> T:
     try:
-        value = msgspec.msgpack.decode(data, type=kind)
+        return msgspec.msgpack.decode(data, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise InvalidEvidenceError(f"malformed evidence: {error}") from error
-    if msgspec.msgpack.encode(value, order="deterministic") != data:
-        raise InvalidEvidenceError("the evidence is not encoded canonically")
-    return value
+
+
+def _canonical_size(parts: Sequence[memoryview]) -> int:
+    """Return the size of a list of byte strings in MessagePack, with the shortest header for the list and for each."""
+    size = 1 if len(parts) < 2**4 else 3 if len(parts) < 2**16 else 5
+    return size + sum(len(part) + (2 if len(part) < 2**8 else 3 if len(part) < 2**16 else 5) for part in parts)
 
 
 def encode_segment(steps: Sequence[SignedStep]) -> bytes:
@@ -160,7 +171,10 @@ def decode_segment(data: bytes, max_steps: int) -> list[SignedStep]:
     """
     # One step at a time, because no other thread runs while msgspec builds objects, or even skips them.
     encoded_steps: Any = Annotated[list[memoryview], msgspec.Meta(max_length=max_steps)]
-    parts: list[memoryview] = decode_canonical(data, encoded_steps)
+    parts: list[memoryview] = _decode(data, encoded_steps)
+    # Any other encoding of the list is longer. Encoding it again would copy the whole file while no other thread runs.
+    if len(data) != _canonical_size(parts):
+        raise InvalidEvidenceError(_NOT_CANONICAL)
     if any(len(part) > MAX_STEP_BYTES for part in parts):
         raise InvalidEvidenceError("a step of the segment is too large", expected=f"at most {MAX_STEP_BYTES} bytes")
     return [decode_canonical(part, SignedStep) for part in parts]
