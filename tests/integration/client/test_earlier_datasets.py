@@ -5,7 +5,12 @@ from pathlib import Path
 import pytest
 
 from hydra_node import Client, Config, HydraError, JobRequest
+from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.lineage import DataTerms, Lineage, RowOrigin
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.store_client import StoreClient
+from hydra_node.roles.participant.datasets import earlier_store_of
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 
@@ -24,3 +29,18 @@ def test_a_dataset_from_before_joining_is_pulled_but_not_served(tmp_path: Path, 
     with pytest.raises(HydraError, match=f"before this machine joined.*dataset pull {dataset.cid}"):
         client.plan_job(JobRequest(model="mlp", data=dataset.cid), local=True)
     assert not WalletNode(client.session).block_store().has(Cid.parse(dataset.cid))
+
+
+def test_contributed_rows_from_before_joining_are_not_pulled_without_their_withdrawals(tmp_path, monkeypatch) -> None:
+    client = Client(Config(home=tmp_path / "home"))
+    store = WalletNode(client.session).block_store()
+    lineage = Lineage.of([DataTerms("MIT")], [RowOrigin("earlier", 1 << 32)])
+    cid = sharded.write(StoreClient(store), [Column("x", "number")], [{"x": 1.0}], license_name="MIT", lineage=lineage)
+    store.pin(cid)
+
+    monkeypatch.setattr(Session, "joined_network", "network-later")
+    assert earlier_store_of(client.session, cid) is None
+    monkeypatch.setattr(Session, "host_key", bytes(32))
+    with pytest.raises(HydraError, match=f"earlier network.*dataset pull {cid}"):
+        client.dataset(str(cid)).export(tmp_path / "rows.csv")
+    assert not (tmp_path / "rows.csv").exists()

@@ -52,12 +52,24 @@ def earlier_store_of(session: Session, cid: Cid) -> BlockStore | None:
 
     Nothing may be copied from it into the node's store, whose peers could then fetch it. A dataset with contributors'
     rows does not count, because this network's chain cannot tell which of them were withdrawn.
+
+    Raises:
+        InvalidDataError: The dataset has contributors' rows, and the network is a hosted one, where no peer serves it.
     """
     folder = session.node_folder.parent / "store"
     if session.joined_network is None or not folder.is_dir() or WalletNode(session).block_store().has(cid):
         return None
     store = BlockStore(folder)
-    return store if store.is_pinned(cid) and stored_lineage(store, cid) is None else None
+    if not store.is_pinned(cid):
+        return None
+    if stored_lineage(store, cid) is None:
+        return store
+    if session.host_key is not None:
+        raise InvalidDataError(
+            "the dataset has rows from a campaign on an earlier network, and only that network knows their withdrawals",
+            remedy=f"pull it there: hydra-node dataset pull {cid} --out FOLDER --rpc URL --deployment FILE",
+        )
+    return None
 
 
 def current_dataset(session: Session, cid: Cid) -> CurrentDataset:
