@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import AbstractContextManager
+from pathlib import Path
 
 from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts import actions, lifecycle
@@ -19,12 +20,20 @@ from hydra_node.roles.sponsor.closing import close_collection
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import report_if_canceled
 from hydra_node.session.session import Session
+from hydra_node.system.terminal import quote
 
 
-def hint_at_resuming(client: ChainClient, number: int, report: Listener) -> AbstractContextManager[None]:
-    """Return a context manager that, if its block is interrupted, tells the user how to resume job `number`."""
-    command = client.command(f"job wait {number}")
-    return report_if_canceled(report, Notice(f"resume with: {command}", Topic.INTERRUPTED, job=number))
+def hint_at_resuming(
+    client: ChainClient, number: int, report: Listener, out: Path | None = None
+) -> AbstractContextManager[None]:
+    """Return a context manager that, if its block is interrupted, tells the user how to resume job `number`.
+
+    If the model was to be saved in `out`, the user is also told how to save it.
+    """
+    text = f"resume with: {client.command(f'job wait {number}')}"
+    if out is not None:
+        text += f"\nthen save the model with: {client.command(f'job export {number} --out {quote(out)}')}"
+    return report_if_canceled(report, Notice(text, Topic.INTERRUPTED, job=number))
 
 
 async def serve_inputs(session: Session, number: int, report: Listener, *, wait: bool) -> None:

@@ -77,6 +77,17 @@ def test_interrupted_sponsor_gets_resume_hint(
     assert interrupted == "resume with: hydra-node job wait 7 --wallet ada"
 
 
+def test_the_hint_to_resume_a_job_keeps_the_place_for_its_model(tmp_path) -> None:
+    events: list = []
+    client = SimpleNamespace(command="hydra-node {}".format)
+    with pytest.raises(asyncio.CancelledError), escrow.hint_at_resuming(client, 7, events.append, tmp_path / "a b"):
+        raise asyncio.CancelledError
+    assert events[0].message.splitlines() == [
+        "resume with: hydra-node job wait 7",
+        f"then save the model with: hydra-node job export 7 --out {quote(tmp_path / 'a b')}",
+    ]
+
+
 def test_unstake_reports_the_end_of_unbonding_and_spares_allocated_stake(monkeypatch: pytest.MonkeyPatch) -> None:
     client = MagicMock(currency=HYDRA_TOKEN)
     client.stakes.request_withdraw().event().ready_at = 1_900_000_000

@@ -242,7 +242,7 @@ async def follow(session: Session, host: Host, report: Listener, number: int, ex
     node.
     """
     client = session.signer
-    with hint_at_resuming(client, number, report), power.stay_awake():
+    with hint_at_resuming(client, number, report, exporter.out if exporter else None), power.stay_awake():
         recovery = await recovery_for(client, host, number, report)
         await recovery.run(partial(_serve, session, host, report, number, exporter))
         if stopped := stopped_by_own_host(session, number):
