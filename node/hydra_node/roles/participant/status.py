@@ -52,6 +52,7 @@ class EscrowStatus:
         phase: What is happening, as a text for people.
         deposited_wei: The reward that the sponsor has put into escrow, including `validator_fee_wei`.
         paid_wei: What workers and validators have been awarded so far.
+        paid_to_validators_wei: The validators' part of `paid_wei`.
         window_seconds: The voting window, which is the time allowed for each phase of the validators' vote.
         refundable_at: The time by which the job ends at the latest, or None once it has ended.
         retained_until_at: Until when validators keep the job's result.
@@ -67,6 +68,7 @@ class EscrowStatus:
     deposited_wei: int
     validator_fee_wei: int
     paid_wei: int
+    paid_to_validators_wei: int
     refunded_wei: int
     window_seconds: int
     refundable_at: int | None
@@ -92,6 +94,7 @@ def escrow_fields(client: ChainClient, number: int) -> dict[str, Any]:
         "deposited_wei": job.reward,
         "validator_fee_wei": job.validator_fee,
         "paid_wei": ledger.total + ledger.fee_spent,
+        "paid_to_validators_wei": ledger.fee_spent,
         "refunded_wei": ledger.refunded,
         "window_seconds": job.window,
         "refundable_at": None if job.ended_at else job.expiry,
