@@ -18,6 +18,7 @@ from hydra_node.datasets.readers.batches.cells import ColumnCells
 from hydra_node.datasets.readers.batches.texts import TextArray
 from hydra_node.datasets.readers.parsing import archives, delimited, files, formats, frames, headers
 from hydra_node.datasets.readers.parsing.files import File, SourceContext
+from hydra_node.datasets.readers.table import sampling
 from hydra_node.datasets.readers.table.screening import PersonalDataScan
 from tests.support.ipfs.datasets import Memory, create, named_values, write_files
 
@@ -234,3 +235,37 @@ def test_a_line_that_is_too_long_is_refused_within_a_block_too(tmp_path, monkeyp
 def test_the_limits_of_classes_are_named(tmp_path):
     path = write_files(tmp_path, {"a.csv": "x,label\n" + "".join(f"{n / 7},{'ab'[n % 2] * 201}\n" for n in range(9))})
     assert "at most 50,000 of 200 characters" in outcome(path)
+
+
+def sample_of(table, size):
+    sample = sampling.RowSample()
+    for piece in table.to_batches(size):
+        sample.add(rows.RowBatch.of_arrays(table.column_names, piece.columns, "", range(len(piece))), ["row"])
+    return sample.names_in(["row", "other"])
+
+
+def test_a_sample_comes_from_the_whole_table_whatever_its_batches():
+    table = pa.table({"row": np.arange(50_000), "other": np.arange(50_000)})
+    sample = sample_of(table, 50_000)
+    assert sample == sample_of(table, 700)
+    assert sample["other"] == [""] * sampling.SAMPLE_ROWS
+    assert np.bincount(np.array(sample["row"], int) // 5000).min() > 150
+    assert sample_of(table[:30], 7)["row"] == list(map(str, range(30)))
+
+
+def test_a_leak_is_found_in_a_table_that_is_sorted_by_its_class(tmp_path, monkeypatch):
+    monkeypatch.setattr(sampling, "SAMPLE_ROWS", 200)
+    lines = (f"{n / 7},{'AB'[n >= 4500]},{('no', 'yes')[n >= 4500]}" for n in range(6000))
+    path = write_files(tmp_path, {"a.csv": "\n".join(["x,code,label", *lines])})
+    assert "the label can be read from code" in outcome(path)
+
+
+def test_too_many_columns_are_refused_before_any_is_examined(tmp_path, monkeypatch):
+    monkeypatch.setattr("hydra_node.datasets.readers.table.MAX_COLUMNS", 3)
+    monkeypatch.setattr("hydra_node.datasets.readers.profile.ColumnProfile.add", lambda *_: pytest.fail("examined"))
+    assert "more than 3 columns" in outcome(write_files(tmp_path, {"a.csv": "a,b,c,label\n1,2,3,x\n4,5,6,y\n"}))
+
+
+def test_a_fault_that_hashing_finds_names_the_data_in_memory():
+    with pytest.raises(InvalidDataError, match=r"the Table at index 1, row 2, column 'x' cannot be read"):
+        frames.to_frame(pa.table({"x": pa.array([0, 2**31 - 1], pa.date32())}), 1)

@@ -137,6 +137,12 @@ class ColumnProfile:
         return "category" if repeats and self.most_characters <= MAX_NAME and not self.is_prose else "text"
 
     @property
+    def may_be_categories(self) -> bool:
+        """Whether the values so far are few and short names, and so further rows could still show them to be groups."""
+        is_compound = any(self.counts[form] for form in ("audio", "image", "messages", "array", "nested"))
+        return not is_compound and len(self.names) <= self.max_names and self.most_characters <= MAX_NAME
+
+    @property
     def has_groups(self) -> bool:
         """Whether the values are names or whole numbers that several rows share, and so divide rows into groups."""
         if self.kind == "number":

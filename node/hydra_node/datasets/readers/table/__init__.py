@@ -1,12 +1,11 @@
 """Read a user's data as typed rows, in two streaming passes: one infers the columns, and one converts the rows.
 
-In each pass, `selection` chooses the rows. In the first, `screening` searches them for personal data, and in the
-second, `conversion` gives the cells their types.
+In each pass, `selection` chooses the rows. In the first, `screening` searches them for personal data, and `sampling`
+keeps a few. In the second, `conversion` gives the cells their types.
 """
 
 import math
 import os
-import random
 import re
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -45,6 +44,7 @@ from hydra_node.datasets.readers.parsing.formats import MAX_CLASSES
 from hydra_node.datasets.readers.profile import MAX_CATEGORIES, ColumnProfile, Fault
 from hydra_node.datasets.readers.sources import Source, open_source
 from hydra_node.datasets.readers.table import conversion
+from hydra_node.datasets.readers.table.sampling import RowSample
 from hydra_node.datasets.readers.table.screening import PersonalDataScan
 from hydra_node.datasets.readers.table.selection import RowSelection
 from hydra_node.datasets.spelling import distinct_names, find_name, spelling_key
@@ -54,7 +54,6 @@ MAX_IMAGE_SIDE = 128
 """Limit on the default size of images for campaigns and built-in models. Datasets keep the original files."""
 _PROGRESS_SECONDS = 10
 _SHOWN = 30
-_SAMPLE_ROWS = 2000
 _FEW_NUMBERS = 20  # a column with more different numbers holds measurements, not codes
 _MAX_UNUSABLE_SHARE = 0.1
 _DECODED_CLIPS = 8  # at a time
@@ -126,6 +125,7 @@ class Table:
         self.count = 0
         self._publishes = publishes
         self._screening: PersonalDataScan | None = None  # None if there is nothing left to decide
+        self._sample = RowSample()
         self._left_out: set[int] = set()  # the numbers of rows among those that `_selection` leaves
         self._located_photos = 0
         self._optional: set[str] = set()  # the columns that --drop can omit: none, if other data decides them
@@ -136,8 +136,11 @@ class Table:
         """
         omitted = set(self.options.drop)
         self._screening = PersonalDataScan() if self._publishes else None
+        self._sample = RowSample()
         for numbers, batch in self._batches("scanned"):
             self._observe(batch, numbers)
+            named = (name for name in batch.columns if name not in omitted and self.profiles[name].may_be_categories)
+            self._sample.add(batch, named)
         if not self.count:
             raise InvalidDataError(f"{self.name} has no rows")
         if not self._left_out:
@@ -306,17 +309,8 @@ class Table:
         undecided = [name for name in coded if name not in self.options.use]
         label = next((name for name, each in roles.items() if each == ("category", "label")), None)
         if label and undecided and len(inputs) > 1:
-            cells = self._sample([label, *undecided])
+            cells = self._sample.names_in([label, *undecided])
             column_checks.check_leaks(labels=cells.pop(label), cells=cells)
-
-    def _sample(self, names: Sequence[str]) -> dict[str, list[str]]:
-        """Return the values of some columns in up to about `_SAMPLE_ROWS` rows from all over the source."""
-        # Every n-th row would miss the classes of a file in which they take turns.
-        chosen = random.Random(0).sample(range(self.count), min(self.count, _SAMPLE_ROWS))
-        everything = numbered(batch for _, batch in self._batches("sampled"))
-        rows = records_of(batch.take(np.flatnonzero(np.isin(places, chosen))) for places, batch in everything)
-        cells = [[values.to_name(record.get(name)) for name in names] for _, record in rows]
-        return {name: [row[index] for row in cells] for index, name in enumerate(names)}
 
     def _kept_names(self, kinds: Iterable[Kind]) -> list[str]:
         """Return the columns to store although training does not read them, given the `kinds` that it does read."""
@@ -340,7 +334,7 @@ class Table:
         }
         groups = [name for name, profile in self.profiles.items() if name not in ignored and profile.has_groups]
         if any(profile.kind == "audio" for profile in self.profiles.values()):
-            traits = column_checks.find_speaker_traits(self._sample(groups))
+            traits = column_checks.find_speaker_traits(self._sample.names_in(groups))
             return [name for name in groups if name in traits]
         return groups
 

@@ -44,6 +44,7 @@ class RowSelection:
         # Annotation tools write a single class as a list of one. But a target may be a text that looks like that.
         listed = self.label_names - ({"target"} - {self._options.label.lower()})
         labels = {name: cells for name, cells in batch.columns.items() if name.lower() in listed}
+        labels = {name: cells for name, cells in labels.items() if cells.may_contain(r"\[")}
         try:
             return batch.replace(
                 {n: each.replace(values.without_list, each.may_be_compound) for n, each in labels.items()}
