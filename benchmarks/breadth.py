@@ -1,6 +1,6 @@
 """The time and memory of each feature, through the interfaces that users call, beside what they would do instead.
 
-    python -m benchmarks.breadth [CASE ...] [--list] [--sizes usual large] [--repeats 1] [--json OUT]
+    python -m benchmarks.breadth [CASE ...] [--list] [--sizes usual large] [--usual N] [--repeats 1] [--json OUT]
 
 A CASE may be a pattern, such as 'plan-*'. Without any, all cases run, which takes hours. Each runs in a new
 process on one thread, with a usual input and with one ten times as large. The contender `baseline` is the obvious way
@@ -12,11 +12,14 @@ benchmark lists the missed targets and the failed cases. It needs Linux, and the
 
 import argparse
 import fnmatch
+import math
 import sys
 import tempfile
 import traceback
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from benchmarks.breadth_cases import CASES
@@ -70,6 +73,7 @@ def main(arguments: list[str] | None = None) -> None:
     parser.add_argument("patterns", nargs="*", metavar="CASE", default=["*"], help="the cases to run (default: all)")
     parser.add_argument("--list", action="store_true", help="list the cases and exit")
     parser.add_argument("--sizes", nargs="+", choices=FACTORS, default=list(FACTORS), help="the inputs to run")
+    parser.add_argument("--usual", type=int, metavar="N", help="another usual size, in the unit of each case")
     parser.add_argument("--repeats", type=int, default=1, help="the runs of each contender")
     parser.add_argument("--keep", type=Path, help="keep the inputs in this folder, or use those that are there")
     parser.add_argument("--json", type=Path, help="write the results to this file")
@@ -78,6 +82,9 @@ def main(arguments: list[str] | None = None) -> None:
         if not fnmatch.filter([case.name for case in CASES], pattern):
             parser.error(f"there is no case {pattern}; see --list")
     cases = [case for case in CASES if any(fnmatch.fnmatch(case.name, each) for each in options.patterns)]
+    if options.usual:  # the targets of time and ratio hold only for a case's own size
+        resize = partial(replace, usual=options.usual, max_seconds=math.inf, max_ratio=math.inf)
+        cases = [resize(case) if case.usual else case for case in cases]
     if options.list:
         print(*(f"{case.label(case.usual):<40}{case.prepare.__doc__}" for case in cases), sep="\n")
         return
