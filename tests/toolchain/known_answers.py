@@ -22,6 +22,7 @@ from hydra_node.datasets import audio, images, items
 from hydra_node.datasets.columns import Column
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.scoring_models import catalog
+from hydra_node.system.hub_timeouts import limit_hub_timeouts
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 
 WORDS = "the my parcel is late has not come where can I log in password lost thank you größe ọjà 你好 soon again"
@@ -36,6 +37,7 @@ def scores(columns, rows, kind=""):
     """Score the second half of the rows against the first, with the default models for that `kind` of data."""
     view, files = RowView(tuple(columns)), {}
     for role, name in catalog.choose(kind, "", "").items():
+        limit_hub_timeouts()
         folder = Path(huggingface_hub.snapshot_download(name, allow_patterns=list(catalog.FILES)))
         files[role] = {file: path.read_bytes() for file, path in catalog.in_folder(folder).items()}
     found = [items.encode(view.columns, row) for row in rows]

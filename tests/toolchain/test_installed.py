@@ -30,7 +30,6 @@ UV = Path(sys.executable).with_name("uv")
 ORGANIZER, MEMBER = (line for block in blocks_in(ROOT / "README.md") for line in block if line.startswith("uv "))
 GIT_ADDRESS = f"git+file://localhost{ROOT}"
 KNOWN_ANSWERS = Path(__file__).with_name("known_answers.py")
-DAY = 86_400
 
 pytestmark = pytest.mark.timeout(1500)
 
@@ -45,8 +44,6 @@ class Computer:
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "HYDRA"))}
         environment |= {"UV_TOOL_DIR": f"{self.folder}/tools", "UV_TOOL_BIN_DIR": f"{self.folder}/bin"}
         environment |= {"HYDRA_HOME": f"{self.folder}/home", "PATH": f"{self.folder}/bin{os.pathsep}{os.defpath}"}
-        if int(environment.get("HF_HUB_ETAG_TIMEOUT", 0)) > DAY:  # httpcore2 2.19 overflows above 24 days
-            environment["HF_HUB_ETAG_TIMEOUT"] = str(DAY)
         done = subprocess.run(command, cwd=self.folder, env=environment, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout

@@ -7,7 +7,8 @@
 - Files and text: `filesystem`, `file_names` and `terminal` hide the differences between Linux, Windows and macOS, and
   `logs` configures logging.
 - Declarations: `options` declares a user's options, and `schema` validates documents from other parties.
-- The installation: `extras` explains missing optional dependencies, and `release` compares versions.
+- The installation: `extras` explains missing optional dependencies, `release` compares versions, and
+  `hub_timeouts` keeps a setting of the Hugging Face Hub from breaking its client.
 - `routes` reaches a hosted network's host through a proxy or in the local network.
 
 The package may import only `errors`. The modules are mostly independent, so start with the one that you need.

@@ -23,6 +23,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.access import possession_tag
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy
 from hydra_node.protocol.scoring_models import catalog
+from hydra_node.system.hub_timeouts import limit_hub_timeouts
 from hydra_validator.committee.judge import Services
 from hydra_validator.events import ValidatorTopic
 
@@ -112,6 +113,7 @@ class InputRepair:
             return
         import huggingface_hub
 
+        limit_hub_timeouts()
         path = huggingface_hub.hf_hub_download(
             file.hub_model, file.hub_file, local_files_only=not downloads, force_download=downloads
         )

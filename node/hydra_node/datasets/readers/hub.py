@@ -15,6 +15,7 @@ from hydra_node.datasets.errors import InvalidDataError, MissingSplitError
 from hydra_node.datasets.readers import Report
 from hydra_node.events import with_progress
 from hydra_node.system import file_names
+from hydra_node.system.hub_timeouts import limit_hub_timeouts
 
 _NAME = re.compile(r"(\w[\w.-]*)/[\w.-]+(:[\w.-]+)?")
 _DOWNLOADS = 8
@@ -38,6 +39,7 @@ def download(name: str, split: str, folder: Path, report: Report) -> tuple[Path,
     """
     import huggingface_hub
 
+    limit_hub_timeouts()
     repository, _, config = name.partition(":")
 
     def copy(file: str) -> Path:

@@ -25,6 +25,7 @@ from hydra_node.events import report_stage
 from hydra_node.models.huggingface import classification_head, trainable_tokens
 from hydra_node.models.options import ANOTHER_MODEL, Note
 from hydra_node.models.recipe import Task, TransformersRecipe
+from hydra_node.system.hub_timeouts import limit_hub_timeouts
 
 _HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "*.codes", "model*.safetensors", "README.md")
 _WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
@@ -100,6 +101,7 @@ def _license_in(header: dict[str, Any]) -> str:
 def _download(name: str, revision: str, patterns: Sequence[str]) -> Path:
     source = f"{name}@{revision}" if revision else name
     remedy = "check the name (OWNER/NAME) and the connection; a gated model needs: hf auth login"
+    limit_hub_timeouts()
     with translate_library_errors(f"find {source!r} as a folder or on the Hugging Face Hub", remedy):
         try:
             return Path(
