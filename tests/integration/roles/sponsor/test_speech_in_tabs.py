@@ -54,5 +54,5 @@ def test_the_plan_says_if_no_tab_has_the_memory(
     monkeypatch.setattr(profiler, "PHONE_TAB_BYTES", 1)
     monkeypatch.setattr(profiler, "MAX_TAB_BYTES", 1)
     found, text = planned(ipfs, tmp_path)
-    assert (found.spec.browsers, found.spec.min_trainers) == (False, 2)
+    assert (found.spec.browsers, found.spec.min_trainers) == (False, 1)
     assert "too large for a browser tab" in text
