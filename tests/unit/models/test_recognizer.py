@@ -6,7 +6,7 @@ import av
 import numpy as np
 import pytest
 
-from hydra_node.models.exported.recognizer import RATE, amplify, read_sound, split_at_pauses
+from hydra_node.models.exported.recognizer import RATE, amplify, find_pieces, read_sound, split_at_pauses
 
 LENGTHS = {"usual_seconds": 3.0, "longest_seconds": 6.0, "tokens_per_second": 10.0}
 RANDOM = np.random.default_rng(0)
@@ -95,6 +95,13 @@ def test_faint_speech_reaches_the_model(loud, faint, noise):
 
 def test_a_faint_breath_is_not_transcribed():
     assert heard_share(voice(4, -8), whisper(0.4, -62), noise=-85) == 0
+
+
+def test_the_hiss_in_pauses_is_no_speech_even_if_the_words_have_less_of_it():
+    lengths = {"usual_seconds": 0.5, "longest_seconds": 0.8, "tokens_per_second": 10.0}
+    parts = [each for _ in range(20) for each in (pause(0.5), voice(0.45, -20))]
+    pieces = find_pieces(np.concatenate(parts), lengths)
+    assert len(pieces) == 20 and max(last - first for _, first, last, _ in pieces) <= 55
 
 
 def test_only_a_faint_recording_is_amplified():

@@ -52,7 +52,9 @@ def find_faint_speech(frames: Any) -> Any:
         power[:, :5] = 0  # rumble and hum
         bands = np.apply_along_axis(moving_mean, 0, power.reshape(len(block), 16, 16).sum(axis=2), 7)
         is_sound = block.var(axis=1) > 1e-10  # the digital silence of an edit says nothing about the room
-        noise = np.percentile(bands[is_sound], 20, axis=0) if is_sound.any() else np.inf
+        # Only the quieter half shows it. A codec or a gain control can make a band weaker in speech than in a pause.
+        quiet = bands[is_sound][np.argsort(bands[is_sound].sum(axis=1))[: (is_sound.sum() + 1) // 2]]
+        noise = np.percentile(quiet, 40, axis=0) if len(quiet) else np.inf
         is_raised = is_sound & (bands > 5 * noise).any(axis=1)
         # The autocorrelation of what exceeds the noise peaks at the period of a voice, from 2.5 to 15 ms.
         excess = np.maximum(power - np.repeat(noise * np.ones(16), 16) / 8, 0) ** 0.7
