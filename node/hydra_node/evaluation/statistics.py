@@ -55,7 +55,8 @@ def estimate(metric: Metric, predictions: Sequence[Prediction], *, variance_fact
         return Estimate(root(mean), None, None, rows)
     margin = float(stats.t.ppf(_QUANTILE, rows - 1) * stats.sem(values)) * math.sqrt(variance_factor)
     # A sponsor's own loss may be negative. No other metric can be.
-    low = mean - margin if metric is Metric.LOSS else max(0.0, mean - margin)
+    may_be_negative = metric is Metric.LOSS and any(each.total < 0 for each in predictions)
+    low = mean - margin if may_be_negative else max(0.0, mean - margin)
     return Estimate(root(mean), root(low), root(mean + margin), rows)
 
 
