@@ -16,7 +16,7 @@ from hydra_node.datasets.readers import ReadOptions, personal_data, values
 from hydra_node.datasets.readers.batches import rows
 from hydra_node.datasets.readers.batches.cells import ColumnCells
 from hydra_node.datasets.readers.batches.texts import TextArray
-from hydra_node.datasets.readers.parsing import archives, delimited, files, formats, frames, headers
+from hydra_node.datasets.readers.parsing import archives, arrow, delimited, files, formats, frames, headers
 from hydra_node.datasets.readers.parsing.files import File, SourceContext
 from hydra_node.datasets.readers.table import sampling
 from hydra_node.datasets.readers.table.screening import PersonalDataScan
@@ -185,8 +185,12 @@ def test_a_categorical_column_expands_by_its_rows_and_not_by_its_dictionary(tmp_
 NESTINGS = {
     "list": lambda cells: pa.ListArray.from_arrays(range(len(cells) + 1), cells),
     "large list": lambda cells: pa.LargeListArray.from_arrays(range(len(cells) + 1), cells),
+    "list view": lambda cells: pa.ListViewArray.from_arrays(range(len(cells)), [1] * len(cells), cells),
     "fixed list": lambda cells: pa.FixedSizeListArray.from_arrays(cells, 1),
     "object": lambda cells: pa.StructArray.from_arrays([cells], ["name"]),
+    "objects with an empty field": lambda cells: pa.ListArray.from_arrays(
+        range(0, len(cells) + 1, 2), pa.StructArray.from_arrays([cells, pa.nulls(len(cells))], ["name", "none"])
+    ),
     "list of objects": lambda cells: NESTINGS["list"](NESTINGS["object"](cells)),
     "map": lambda cells: pa.MapArray.from_arrays(range(len(cells) + 1), ["key"] * len(cells), cells),
 }
@@ -235,6 +239,22 @@ def test_a_line_that_is_too_long_is_refused_within_a_block_too(tmp_path, monkeyp
 def test_the_limits_of_classes_are_named(tmp_path):
     path = write_files(tmp_path, {"a.csv": "x,label\n" + "".join(f"{n / 7},{'ab'[n % 2] * 201}\n" for n in range(9))})
     assert "at most 50,000 of 200 characters" in outcome(path)
+
+
+def test_a_categorical_column_leaves_the_others_as_they_are():
+    chats = [[{"role": "user", "content": f"hi {n}", "name": None}] * 2 for n in range(4)]
+    runs = pa.RunEndEncodedArray.from_arrays([2, 4], ["a", "b"])
+    table = pa.table({"source": pa.array(list("abab")).dictionary_encode(), "messages": chats, "run": runs})[1:]
+    [piece] = arrow.written_out(table.schema, table.to_batches())
+    piece.validate(full=True)
+    assert piece.to_pylist() == table.to_pylist()
+
+
+def test_a_leak_is_found_whatever_the_length_of_a_declared_class(tmp_path):
+    declared = {"info": {"features": {"label": {"_type": "ClassLabel", "names": ["a" * 201, "b", "c"]}}}}
+    table = pa.table({"x": np.arange(600) / 7, "code": [f"c{n % 3}" for n in range(600)], "label": np.arange(600) % 3})
+    pq.write_table(table.replace_schema_metadata({"huggingface": json.dumps(declared)}), tmp_path / "a.parquet")
+    assert "the label can be read from code" in outcome(tmp_path / "a.parquet")
 
 
 def sample_of(table, size):

@@ -139,8 +139,8 @@ class ColumnProfile:
     @property
     def may_be_categories(self) -> bool:
         """Whether the values so far are few and short names, and so further rows could still show them to be groups."""
-        is_compound = any(self.counts[form] for form in ("audio", "image", "messages", "array", "nested"))
-        return not is_compound and len(self.names) <= self.max_names and self.most_characters <= MAX_NAME
+        compound = sum(self.counts[form] for form in ("audio", "image", "messages", "array", "nested"))
+        return compound <= self.scalars and len(self.names) <= self.max_names and self.most_characters <= MAX_NAME
 
     @property
     def has_groups(self) -> bool:

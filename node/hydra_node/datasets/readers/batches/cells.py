@@ -1,7 +1,7 @@
 """The cells of one column in a batch of rows, as their distinct values and an index into those for each row."""
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
 from types import NoneType
@@ -42,6 +42,14 @@ class ColumnCells:
 
     def __init__(self, cells: Any) -> None:
         self._cells = cells
+
+    @classmethod
+    def join(cls, parts: Sequence[ColumnCells]) -> ColumnCells:
+        """Return the cells of one or more `parts` in turn."""
+        arrays = [each._cells for each in parts]
+        if all(not isinstance(each, list) and each.type == arrays[0].type for each in arrays):
+            return cls(pa.concat_arrays(arrays))
+        return cls([cell for each in parts for cell in each.to_list()])
 
     @cached_property
     def _encoded(self) -> tuple[Any, NDArray[np.intp]]:

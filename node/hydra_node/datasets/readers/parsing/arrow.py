@@ -4,9 +4,9 @@ import json
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from operator import methodcaller
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -16,6 +16,7 @@ from hydra_node.datasets.readers.parsing.headers import require_unique
 
 _MAX_BATCH_ROWS = 1 << 16
 _CALENDAR_ARRAYS = (pa.Date32Array, pa.Date64Array, pa.TimestampArray, pa.DurationArray)
+_LISTS = (pa.ListType, pa.LargeListType, pa.FixedSizeListType, pa.ListViewType, pa.LargeListViewType, pa.MapType)
 _WITHOUT_VIEWS = {pa.string_view().id: pa.large_string(), pa.binary_view().id: pa.large_binary()}  # as polars has them
 
 
@@ -24,38 +25,35 @@ def written_out(schema: Any, pieces: Iterable[Any]) -> Iterator[Any]:
 
     Otherwise each has the size of a whole dictionary, however few or many of its values the rows take.
     """
-    # Arrow cannot look up views in a dictionary, so those go first.
-    for change in (_without_view, _without_dictionary):
-        plain = pa.schema(_changed(field, change) for field in schema)
-        if plain.types != schema.types:
-            pieces, schema = map(methodcaller("cast", plain), pieces), plain
-    return iter(pieces)
+    if not any(map(_is_compact, schema.types)):
+        return iter(pieces)
+    return (pa.record_batch(list(map(_written_out, piece.columns)), schema.names) for piece in pieces)
 
 
-def _without_view(arrow_type: Any) -> Any:
-    if pa.types.is_dictionary(arrow_type):
-        return pa.dictionary(arrow_type.index_type, _without_view(arrow_type.value_type))
-    return _WITHOUT_VIEWS.get(arrow_type.id, arrow_type)
+def _is_compact(arrow_type: Any) -> bool:
+    """Return whether a type is a dictionary or a view, or has one at any depth of its lists and objects."""
+    if isinstance(arrow_type, (pa.StructType, *_LISTS)):
+        return any(_is_compact(arrow_type.field(index).type) for index in range(arrow_type.num_fields))
+    return pa.types.is_dictionary(arrow_type) or arrow_type.id in _WITHOUT_VIEWS
 
 
-def _without_dictionary(arrow_type: Any) -> Any:
-    return arrow_type.value_type if pa.types.is_dictionary(arrow_type) else arrow_type
-
-
-def _changed(field: Any, change: Callable[[Any], Any]) -> Any:
-    """Return a field with `change` applied to its type or, in a list or an object, to the types of its values."""
-    match field.type:
-        case pa.StructType():
-            return field.with_type(pa.struct([_changed(each, change) for each in field.type]))
-        case pa.MapType(key_field=key, item_field=item):
-            return field.with_type(pa.map_(_changed(key, change), _changed(item, change)))
-        case pa.FixedSizeListType(value_field=value, list_size=size):
-            return field.with_type(pa.list_(_changed(value, change), size))
-        case pa.ListType(value_field=value):
-            return field.with_type(pa.list_(_changed(value, change)))
-        case pa.LargeListType(value_field=value):
-            return field.with_type(pa.large_list(_changed(value, change)))
-    return field.with_type(change(field.type))
+def _written_out(cells: Any) -> Any:
+    # Only the leaves are cast. Arrow's cast of a whole list corrupts a field that is null in every row.
+    if not _is_compact(cells.type):
+        return cells
+    if isinstance(cells, pa.DictionaryArray):
+        return _written_out(cells.dictionary).take(cells.indices)
+    if isinstance(cells, pa.StructArray):
+        fields = [_written_out(cells.field(index)) for index in range(cells.type.num_fields)]
+        return pa.StructArray.from_arrays(fields, [each.name for each in cells.type], mask=cells.is_null())
+    if isinstance(cells, pa.MapArray):
+        offsets = cells.offsets.to_numpy()
+        pairs = _written_out(cells.values[offsets[0] : offsets[-1]])
+        return pa.MapArray.from_arrays(offsets - offsets[0], *pairs.flatten(), mask=cells.is_null())
+    if isinstance(cells.type, _LISTS):
+        offsets = np.cumulative_sum(pc.list_value_length(cells).fill_null(0).to_numpy(), include_initial=True)
+        return pa.LargeListArray.from_arrays(offsets, _written_out(cells.flatten()), mask=cells.is_null())
+    return cells.cast(_WITHOUT_VIEWS[cells.type.id])
 
 
 def to_batches(schema: Any, pieces: Iterable[tuple[Any, int]], source_name: str) -> Batches:

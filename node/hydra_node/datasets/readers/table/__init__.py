@@ -139,8 +139,9 @@ class Table:
         self._sample = RowSample()
         for numbers, batch in self._batches("scanned"):
             self._observe(batch, numbers)
-            named = (name for name in batch.columns if name not in omitted and self.profiles[name].may_be_categories)
-            self._sample.add(batch, named)
+            declared = self._source.context.names  # classes whose names may have any length
+            named = (name for name in batch.columns if name in declared or self.profiles[name].may_be_categories)
+            self._sample.add(batch, set(named) - omitted)
         if not self.count:
             raise InvalidDataError(f"{self.name} has no rows")
         if not self._left_out:

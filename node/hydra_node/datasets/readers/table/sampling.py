@@ -11,11 +11,15 @@ from hydra_node.datasets.readers.batches.cells import ABSENT, ColumnCells
 from hydra_node.datasets.readers.batches.rows import RowBatch
 
 SAMPLE_ROWS = 2000
+_MAX_PIECES = 16  # each takes about 2 kB for each column, however few rows it has
 
 
 class _Piece(NamedTuple):
     lots: NDArray[np.float64]
     columns: dict[str, ColumnCells]
+
+    def column(self, name: str) -> ColumnCells:
+        return self.columns.get(name) or ColumnCells([ABSENT] * len(self.lots))
 
     def up_to(self, highest_lot: float) -> _Piece:
         rows = np.flatnonzero(self.lots <= highest_lot)
@@ -36,23 +40,22 @@ class RowSample:
     def add(self, batch: RowBatch, names: Iterable[str]) -> None:
         """Offer the table's next rows, of which only the columns with these `names` are kept."""
         piece = _Piece(self._random.random(len(batch)), {name: batch.columns[name] for name in names})
-        self._pieces.append(piece.up_to(self._highest_lot))
-        if sum(len(each.lots) for each in self._pieces) > 2 * SAMPLE_ROWS:
-            self._shrink()
+        if piece.lots.min() <= self._highest_lot:
+            self._pieces.append(piece.up_to(self._highest_lot))
+        if len(self._pieces) > _MAX_PIECES or sum(len(each.lots) for each in self._pieces) > 2 * SAMPLE_ROWS:
+            self._pieces = [self._joined()]
 
     def names_in(self, columns: Sequence[str]) -> dict[str, list[str]]:
         """Return the cells of some columns as names, with "" where a row lacks one or it was not kept."""
-        self._shrink()
-        found: dict[str, list[str]] = {name: [] for name in columns}
-        for piece in self._pieces:
-            for name in found:
-                cells = piece.columns[name].to_list() if name in piece.columns else [None] * len(piece.lots)
-                found[name] += (values.to_name(None if each is ABSENT else each) for each in cells)
-        return found
+        sample = self._joined()
+        found = {name: sample.column(name).to_list() for name in columns}
+        return {name: [values.to_name(None if each is ABSENT else each) for each in found[name]] for name in columns}
 
-    def _shrink(self) -> None:
+    def _joined(self) -> _Piece:
+        """Return the rows with the lowest lots so far. No later row with a higher lot can be among them."""
         lots = np.concatenate([each.lots for each in self._pieces])
         if len(lots) > SAMPLE_ROWS:
             self._highest_lot = np.partition(lots, SAMPLE_ROWS - 1)[SAMPLE_ROWS - 1]
-            self._pieces = [each.up_to(self._highest_lot) for each in self._pieces]
-            self._pieces = [each for each in self._pieces if len(each.lots)]
+        names = {name for each in self._pieces for name in each.columns}
+        columns = {name: ColumnCells.join([each.column(name) for each in self._pieces]) for name in names}
+        return _Piece(lots, columns).up_to(self._highest_lot)
