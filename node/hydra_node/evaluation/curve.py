@@ -98,7 +98,7 @@ class ValidationCurve:
     def has_plateaued(self) -> bool:
         """Whether training should stop early: three checkpoints in a row improved neither criterion nor loss.
 
-        Unless the criterion is the accuracy, each of them must also be worse than the best beyond its 95% interval.
+        A loss whose interval reaches down to zero comes from a row or two. It is no evidence, so training goes on.
         """
         # Step 0 does not count: a fitted start often gets worse at the peak learning rate before it gets better.
         trained = [point for point in self.points if point.step]
@@ -107,7 +107,8 @@ class ValidationCurve:
             return False
         has_lower_loss = min(map(_loss, recent)) < min(map(_loss, earlier))
         has_fewer_errors = min(map(self._error_rate, recent)) < min(map(self._error_rate, earlier))
-        return not (has_lower_loss or has_fewer_errors) and all(map(self._is_clearly_behind, recent))
+        is_chance = self.criterion is Criterion.LOSS and any(point.low == 0 for point in recent)
+        return not (has_lower_loss or has_fewer_errors or is_chance)
 
     def with_point(self, new: CurvePoint) -> Self:
         """Return a copy of the curve with another checkpoint's results, which replace any at the same step."""
@@ -138,13 +139,6 @@ class ValidationCurve:
             if value is not None and point.loss is not None:
                 return metric, Estimate(value, point.low, point.high, self.samples)
         return None
-
-    def _is_clearly_behind(self, point: CurvePoint) -> bool:
-        # At the peak learning rate, a few held-out rows swing the loss, and the decay at the end still lowers it.
-        if self.criterion is Criterion.ACCURACY or point.low is None or self.best is None:
-            return True
-        best = self.score_at(self.best)
-        return best is None or point.low > best[1].value
 
     def _rank(self, point: CurvePoint) -> tuple[float, ...]:
         return point.loss is None, self._error_rate(point), _loss(point), -point.step

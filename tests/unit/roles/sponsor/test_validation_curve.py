@@ -60,25 +60,16 @@ def test_a_run_stops_only_when_nothing_improves(losses, accuracies, stops):
     ("recent", "stops"),
     [
         ([(0.345, 0.0), (0.009, 0.0), (0.215, 0.0)], False),  # one or two of the rows make each loss
-        ([(0.3, 0.2), (0.4, 0.3), (0.06, 0.04)], False),
+        ([(0.3, 0.2), (0.4, 0.3), (0.06, 0.0)], False),
+        ([(0.06, 0.03), (0.07, 0.04), (0.08, 0.04)], True),  # a slow rise stays within wide intervals
         ([(0.3, 0.2), (0.4, 0.3), (0.5, 0.4)], True),
         ([(0.3, 0.2), (None, None), (None, None)], True),
     ],
 )
-def test_a_loss_stops_a_run_only_if_it_has_risen_beyond_chance(recent, stops):
+def test_a_loss_stops_a_run_unless_it_comes_from_a_row_or_two(recent, stops):
     figures = [(3.3, 2.8), (0.08, 0.0), (0.05, 0.02), *recent]
     points = [CurvePoint(7 * n, str(n), loss, low=low) for n, (loss, low) in enumerate(figures)]
     assert ValidationCurve(tuple(points), 24).has_plateaued == stops
-
-
-def test_a_regression_is_compared_by_the_interval_of_its_error():
-    def curve(low):
-        errors = [(90, 80), (20, 15), (30, low), (30, low), (30, low)]
-        return ValidationCurve(
-            tuple(CurvePoint(n, str(n), e / 100, rmse=e, low=lo) for n, (e, lo) in enumerate(errors))
-        )
-
-    assert curve(25).has_plateaued and not curve(19).has_plateaued
 
 
 def test_the_interval_of_a_loss_goes_below_zero_only_if_a_loss_does():

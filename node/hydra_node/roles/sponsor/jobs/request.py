@@ -95,7 +95,7 @@ class JobRequest(Options):
     training: TrainingOptions = field(default_factory=TrainingOptions)
     """Epochs, batch size, LoRA and the like."""
     early_stopping: Annotated[bool, Flag("--early-stopping/--no-early-stopping")] = True
-    """Stop once three checkpoints in a row show that training has ceased to help, and refund the rest. Default: on.
+    """Stop once three checkpoints in a row do no better on the held-out rows, and refund the rest. Default: on.
 
     It has no effect without held-out rows.
     """

@@ -206,9 +206,7 @@ def _describe_training(request: JobRequest, plan: JobPlan, publicity: str) -> di
             f"{plan.worth * epochs:.2g} on one machine (see --batch)"
         )
     if _may_stop_early(request, plan):
-        lines["stopping"] = (
-            f"once {PATIENCE} checkpoints show that it has ceased to learn, unless you pass --no-early-stopping"
-        )
+        lines["stopping"] = f"after {PATIENCE} checkpoints without improvement, unless you pass --no-early-stopping"
     if check.frozen_batch_norms:
         lines["frozen"] = f"the statistics of {pluralize(check.frozen_batch_norms, 'batch normalization layer')}"
     return lines
