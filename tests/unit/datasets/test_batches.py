@@ -182,7 +182,7 @@ def test_a_categorical_column_expands_by_its_rows_and_not_by_its_dictionary(tmp_
     )
 
 
-NESTINGS = {
+NESTINGS: dict = {
     "list": lambda cells: pa.ListArray.from_arrays(range(len(cells) + 1), cells),
     "large list": lambda cells: pa.LargeListArray.from_arrays(range(len(cells) + 1), cells),
     "list view": lambda cells: pa.ListViewArray.from_arrays(range(len(cells)), [1] * len(cells), cells),
@@ -258,7 +258,7 @@ def test_a_leak_is_found_whatever_the_length_of_a_declared_class(tmp_path):
 
 
 def sample_of(table, size):
-    sample = sampling.RowSample()
+    sample = sampling.Reservoir()
     for piece in table.to_batches(size):
         sample.add(rows.RowBatch.of_arrays(table.column_names, piece.columns, "", range(len(piece))), ["row"])
     return sample.names_in(["row", "other"])

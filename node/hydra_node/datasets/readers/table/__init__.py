@@ -44,7 +44,7 @@ from hydra_node.datasets.readers.parsing.formats import MAX_CLASSES
 from hydra_node.datasets.readers.profile import MAX_CATEGORIES, ColumnProfile, Fault
 from hydra_node.datasets.readers.sources import Source, open_source
 from hydra_node.datasets.readers.table import conversion
-from hydra_node.datasets.readers.table.sampling import RowSample
+from hydra_node.datasets.readers.table.sampling import Reservoir
 from hydra_node.datasets.readers.table.screening import PersonalDataScan
 from hydra_node.datasets.readers.table.selection import RowSelection
 from hydra_node.datasets.spelling import distinct_names, find_name, spelling_key
@@ -125,7 +125,7 @@ class Table:
         self.count = 0
         self._publishes = publishes
         self._screening: PersonalDataScan | None = None  # None if there is nothing left to decide
-        self._sample = RowSample()
+        self._sample = Reservoir()
         self._left_out: set[int] = set()  # the numbers of rows among those that `_selection` leaves
         self._located_photos = 0
         self._optional: set[str] = set()  # the columns that --drop can omit: none, if other data decides them
@@ -136,7 +136,7 @@ class Table:
         """
         omitted = set(self.options.drop)
         self._screening = PersonalDataScan() if self._publishes else None
-        self._sample = RowSample()
+        self._sample = Reservoir()
         for numbers, batch in self._batches("scanned"):
             self._observe(batch, numbers)
             declared = self._source.context.names  # classes whose names may have any length

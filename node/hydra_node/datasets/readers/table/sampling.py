@@ -26,7 +26,7 @@ class _Piece(NamedTuple):
         return _Piece(self.lots[rows], {name: cells.take(rows) for name, cells in self.columns.items()})
 
 
-class RowSample:
+class Reservoir:
     """Up to `SAMPLE_ROWS` rows from all over a table. Which ones does not depend on its division into batches.
 
     Each row draws a lot, and the lowest stay. Every n-th row would miss the classes of a file in which they take turns.
