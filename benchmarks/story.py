@@ -12,7 +12,8 @@ ARCHIVE is a tar file as for `benchmarks.recognizer`, whose folder `test` has a 
 - `local` is `job create --local` on the same clips with none spoiled: what one person who had them could do.
 
 The three exports are scored with the code on their cards, for each speaker, on the same test clips. None of those has
-a sentence that was trained on or drafted. See `benchmarks.support.fieldwork`.
+a sentence that was trained on or drafted. See `benchmarks.support.fieldwork`. `first` and `local` are also scored on
+the `whole test`, which is that of `benchmarks.recognizer`.
 
 `--keep` keeps the exports, the computers' files and the screenshots. After an interruption, the same command goes on
 with the step that was not finished, and a job goes on from its checkpoint. Only the recording cannot be taken up again.
@@ -52,6 +53,7 @@ from hydra_node.models.recipe import SMALL_SPEECH_MODEL, SPEECH_MODEL
 from hydra_node.system import filesystem, processes
 
 MODE = result.Mode.PAID
+WHOLE_TEST = "whole test"
 STEPS = (
     Weekend.start_collection,
     Weekend.record,
@@ -148,11 +150,13 @@ def train_locally(data: Path, export: Path, options: argparse.Namespace) -> None
     run_job(["--data", data, *length, *(["--model", options.model] if options.model else [])], export)
 
 
-def score(case: str, exports: Mapping[str, Path], test: Recordings) -> Iterator[result.Row]:
-    """Yield the errors of each contender's export."""
-    for contender, export in exports.items():
-        print(time.strftime("%H:%M"), "score", contender, file=sys.stderr)
-        yield from error_rows(case, contender, test, recognizers.exported(export)(test.paths))
+def score(contender: str, export: Path, tests: Mapping[str, Recordings]) -> Iterator[result.Row]:
+    """Yield the errors of a contender's export on the `tests`, which are given by case."""
+    print(time.strftime("%H:%M"), "score", contender, file=sys.stderr)
+    paths = sorted({path for test in tests.values() for path in test.paths})
+    heard = dict(zip(paths, recognizers.exported(export)(paths), strict=True))
+    for case, test in tests.items():
+        yield from error_rows(case, contender, test, [heard[path] for path in test.paths])
 
 
 def measure(options: argparse.Namespace, folder: Path) -> Iterator[result.Row]:
@@ -166,6 +170,7 @@ def measure(options: argparse.Namespace, folder: Path) -> Iterator[result.Row]:
     division = divide(train, test, options.clips // _TRAINED_FOR_EACH_TESTED)
     for speaker in sorted(set(division.test.speakers)):
         yield result.row(f"{case} {speaker}", "all", "test_clips", "", [division.test.speakers.count(speaker)])
+    tests = {case: division.test, WHOLE_TEST: test}
 
     if Contender.GROUP in options.contenders:
         fieldwork = Fieldwork(folder / "fieldwork")
@@ -178,11 +183,12 @@ def measure(options: argparse.Namespace, folder: Path) -> Iterator[result.Row]:
                         randomize_whisper(models)
                     progress.take(step.__name__, partial(step, weekend))
         yield from progress.rows(case, Contender.GROUP, [step.__name__ for step in STEPS])
-        yield from score(case, {f"group, {name}": folder / name for name in ("first", "second")}, division.test)
+        yield from score("group, first", folder / "first", tests)
+        yield from score("group, second", folder / "second", {case: division.test})
     if Contender.LOCAL in options.contenders:
         progress.take("train_locally", partial(train_locally, data / "train", folder / "local", options))
         yield from progress.rows(case, Contender.LOCAL, ["train_locally"])
-        yield from score(case, {Contender.LOCAL: folder / "local"}, division.test)
+        yield from score(Contender.LOCAL, folder / "local", tests)
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

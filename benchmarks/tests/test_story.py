@@ -82,6 +82,7 @@ def test_elan_files_phones_and_corrections_make_two_models(tmp_path: Path) -> No
         for contender in ("group, first", "group, second", "local")
         for metric in ("character_error", "word_error")
     }
+    assert {row["contender"] for row in rows if row["case"] == story.WHOLE_TEST} == {"group, first", "local"}
     figures = {row["metric"]: row["median"] for row in rows if row["contender"] == "group"}
     assert figures["first_trainers"] >= 1 and figures["second_trainers"] >= 1
     written = pympi.Eaf(run / "interview.eaf").get_annotation_data_for_tier("transcript")
