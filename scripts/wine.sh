@@ -27,8 +27,10 @@ cpython=$folder/cpython
 micromamba create --yes --quiet --prefix "$cpython" --platform win-64 --channel conda-forge python=$version
 # micromamba also makes the `lib` of a Linux Python, which Windows cannot tell from `Lib`.
 rm -rf "${cpython:?}/lib"
-# Two gaps in Wine 8. WMI queries crash, and Python does without them if this module is missing.
+# Three gaps in Wine 8. WMI queries crash, and Python does without them if this module is missing.
 rm "$cpython/DLLs/_wmi.pyd"
+# It also does without CopyFile2, which aborts.
+echo 'import _winapi; del _winapi.CopyFile2' >"$cpython/Lib/sitecustomize.py"
 # And Rust's standard library takes random bytes from a DLL that does not exist. This one forwards to RtlGenRandom.
 echo 'EXPORTS ProcessPrng = advapi32.SystemFunction036' >"$folder/random.def"
 ld -m i386pep --shared --entry 0 --output "$cpython/bcryptprimitives.dll" "$folder/random.def"
