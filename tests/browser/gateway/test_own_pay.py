@@ -136,6 +136,7 @@ def check_dashboard(browser: Browser, world: World, bootstrap: str, page: Page, 
     campaign = client_at(world, "sponsor", bootstrap).campaign(1)
     status, account = campaign.status(), page.locator("#key-address").inner_text()
     assert len(campaign.review().submissions()) == 3
+    assert status.paid_to_validators_wei == status.validator_fee_wei > 0
     with dashboard(world, bootstrap, home="sponsor") as url:
         board = open_page(browser.new_context(), url)
         shows(board, "#campaigns", "41 of")
