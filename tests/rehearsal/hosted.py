@@ -3,8 +3,9 @@
 A phone gives rows to one campaign. In a second one, three people record sentences and check one another's. One trainer
 is on a campus that lets only HTTPS out, so all of its traffic crosses the proxy in WebSockets.
 
-In the first job, the host loses its power and then its connection. Afterward it loses its disk, and returns from a
-backup with only the base installation. It removes the cheat once that has been convicted.
+In the first job, the host loses its power and then its connection. It removes the cheat once that has been convicted.
+At the end it loses its disk, and returns from a backup with only the base installation. The members then train one more
+job on its new chain, without having done anything.
 """
 
 import asyncio
@@ -14,6 +15,7 @@ import re
 import shlex
 import shutil
 import time
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -69,6 +71,7 @@ TYPED_ROWS = 5
 SPEECH_CAMPAIGN = CAMPAIGN + 1
 SUBJECTS = ("Mama", "Baba", "Mtoto", "Mwalimu", "Rafiki", "Dada")
 ACTIONS = ("anapika", "anasoma", "anaimba", "analala", "anacheza", "anaandika")
+FIRST_JOB_OF_THE_NEW_CHAIN = 101
 LONG_JOB_STEPS = 200
 WINDOW_SECONDS = 120
 POWER_CUT_SECONDS = 150  # longer than the job's window, and than any command waits for a chain
@@ -96,14 +99,25 @@ class HostedRehearsal(Rehearsal):
         self.is_founded = asyncio.Event()
         self.has_removed_the_cheat = False
         self.speakers_accounts: list[str] = []
+        self.correct_sentences: list[str] = []
+        self.earned_on_former_chain = Counter[Machine]()
 
     @property
     def host_folder(self) -> HostFolder:
         return HostFolder(self.friends.home(HOST) / "hydra" / "host")
 
+    @property
+    def host_address(self) -> str:
+        return f"{self.friends.public_ip(HOST)}:{HostOptions().port}"
+
+    def connect_to_chain(self) -> None:
+        access = replace(self.host_folder.access(treasury.OPERATOR), addresses=(self.host_address,))
+        deployment = Deployment.load(self.host_folder.deployment_file)
+        self.client = ChainClient(Rpc(access.url, chain_id=HOSTED_CHAIN), deployment)
+        self.is_founded.set()
+
     async def follow_chain(self) -> None:
-        await self.is_founded.wait()
-        while True:
+        while await self.is_founded.wait():
             with contextlib.suppress(RpcUnavailableError):  # the host has a mishap
                 await asyncio.to_thread(self.client.history.refresh)
             await asyncio.sleep(1)
@@ -116,13 +130,9 @@ class HostedRehearsal(Rehearsal):
         proxy = {"laptop.example.ts.net": friends.public_ip(HOST)}
         started = await friends.run(HOST, self.printed("hydra-node host start --public-url", proxy))
         invitation = started["invitation"]
-        address = f"{friends.public_ip(HOST)}:8490"
-        assert address in invitation["link"], "the router has not opened the port"
+        assert self.host_address in invitation["link"], "the router has not opened the port"
         self.placeholders |= {"PAGE_LINK": invitation["page_link"], LINK: invitation["link"]}
-        access = replace(self.host_folder.access(treasury.OPERATOR), addresses=(address,))
-        deployment = Deployment.load(self.host_folder.deployment_file)
-        self.client = ChainClient(Rpc(access.url, chain_id=HOSTED_CHAIN), deployment)
-        self.is_founded.set()
+        self.connect_to_chain()
 
         async def join(machine: Machine) -> None:
             await friends.run(machine, "hydra-node join", invitation["link"], f"--name={NAMES_IN_THE_GUIDE[machine]}")
@@ -185,7 +195,6 @@ class HostedRehearsal(Rehearsal):
         await self.collect_speech()
 
     async def collect_speech(self) -> None:
-        """The dataset must hold every recording but the one that the listeners have dropped."""
         friends, home = self.friends, self.friends.home(SPONSOR)
         self.say("the speech campaign begins")
         sentences = [f"{subject} {action} leo." for subject, action in itertools.product(SUBJECTS, ACTIONS)]
@@ -197,7 +206,7 @@ class HostedRehearsal(Rehearsal):
             phones = await friends.start_module(SPEAKERS, "speakers", self.chromium, "record", link)
             await friends.event(phones.name, "joined")
         recorded = await friends.event(phones.name, "recorded")
-        self.speakers_accounts = recorded["accounts"]
+        self.speakers_accounts, self.correct_sentences = recorded["accounts"], recorded["correct"]
         self.say("the speakers have recorded")
 
         async with self.mishaps.turn:
@@ -207,10 +216,14 @@ class HostedRehearsal(Rehearsal):
         for account in self.speakers_accounts:
             await self.on_chain(events.Claimed, SPEECH_CAMPAIGN, account=account)
         async with self.mishaps.turn:
-            await friends.run(SPONSOR, f"hydra-node dataset pull campaign:{SPEECH_CAMPAIGN} --out speech.parquet")
-        kept = pyarrow.parquet.read_table(home / "speech.parquet")["text"].to_pylist()
-        assert sorted(kept) == sorted(recorded["correct"])
+            await self.check_recordings(SPONSOR)
         self.say("the speakers are paid, and the dataset lacks only the recording that the listeners have dropped")
+
+    async def check_recordings(self, machine: Machine) -> None:
+        """The dataset must hold every recording but the one that the listeners have dropped."""
+        await self.friends.run(machine, f"hydra-node dataset pull campaign:{SPEECH_CAMPAIGN} --out speech.parquet")
+        kept = pyarrow.parquet.read_table(self.friends.home(machine) / "speech.parquet")["text"].to_pylist()
+        assert sorted(kept) == sorted(self.correct_sentences)
 
     async def let_speakers_listen(self, misread: str) -> None:
         friends = self.friends
@@ -264,21 +277,31 @@ class HostedRehearsal(Rehearsal):
         assert "A host admitted the trainers" in (model / "README.md").read_text(encoding="utf-8")
         model.rename(model.with_name(f"model-{job}"))
 
-        if job == self.FIRST_JOB:
-            await self.restore_backup()
         if self.client.history.find(events.Slashed) and not self.has_removed_the_cheat:
             await self.remove_the_cheat(job)
         await self.check_status(job)
 
+    async def after_last_job(self, job: int) -> None:
+        self.earned_on_former_chain = Counter({machine: self.earned(machine, job) for machine in self.TRAINERS})
+        await self.restore_backup()
+        await self.check_recordings(HOST)
+        await self.train(FIRST_JOB_OF_THE_NEW_CHAIN)
+        await self.check_pay(FIRST_JOB_OF_THE_NEW_CHAIN)
+        await self.verify(FIRST_JOB_OF_THE_NEW_CHAIN)
+        await self.check_status(FIRST_JOB_OF_THE_NEW_CHAIN)
+
     async def restore_backup(self) -> None:
         friends = self.friends
         self.say("the host loses its disk, and returns from a backup")
+        self.is_founded.clear()
+        started = await friends.run(HOST, self.printed("hydra-node host start"))
         await friends.run(HOST, self.printed("hydra-node host backup"))
         await friends.run(HOST, self.printed("hydra-node host stop"))
-        shutil.rmtree(self.host_folder.path)
+        shutil.rmtree(friends.home(HOST) / "hydra")
         friends.installations[HOST] = Installation.BASE
         restored = await friends.run(HOST, self.printed("hydra-node host start --restore"))
-        assert restored["invitation"]["link"] == self.placeholders[LINK]
+        assert restored["invitation"]["link"] == started["invitation"]["link"]
+        self.connect_to_chain()
 
     async def remove_the_cheat(self, job: int) -> None:
         """Both the cheat and an outsider know the host's address and key, and the CID of the job's model."""
@@ -311,12 +334,16 @@ class HostedRehearsal(Rehearsal):
         assert not any("proxy" in problem for problem in status["hosting"]["problems"])
         members = {each["name"]: each for each in status["members"]["items"]}
         for machine in self.TRAINERS:
-            member, wallet = members[machine.name], self.friends.address(machine)
-            earned = sum(books.paid(self.client, job, wallet) for job in range(CAMPAIGN, last_job + 1))
+            member, earned = members[machine.name], self.earned(machine, last_job)
             assert (member["state"], int(member["earned_wei"])) == ("ready", earned), member
         people = await self.friends.run(HOST, self.printed("hydra-node people list"))
         given = {each["name"]: each["items"] for each in people["people"]["items"]}
         assert given == {"Phone": TYPED_ROWS} | dict.fromkeys(speakers.VOICES, speakers.CLIPS_EACH)
+
+    def earned(self, machine: Machine, last_job: int) -> int:
+        wallet = self.friends.address(machine)
+        claims = (books.paid(self.client, job, wallet) for job in range(CAMPAIGN, last_job + 1))
+        return self.earned_on_former_chain[machine] + sum(claims)
 
     def keeper(self) -> tuple[Machine, Path]:
         (node,) = self.host_folder.path.glob("validator/nodes/validator/host-*")
