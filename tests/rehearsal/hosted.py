@@ -53,7 +53,7 @@ from tests.rehearsal.machines import (
     Machine,
     connected,
 )
-from tests.rehearsal.story import CAMPAIGN, SUBMITTED_ROWS, Rehearsal, on_each
+from tests.rehearsal.story import CAMPAIGN, STAGE_SECONDS, SUBMITTED_ROWS, Rehearsal, on_each
 from tests.support.hosting import proxy_command
 from tests.support.seeds import SEED
 
@@ -281,7 +281,14 @@ class HostedRehearsal(Rehearsal):
             await self.remove_the_cheat(job)
         await self.check_status(job)
 
-    async def after_last_job(self, job: int) -> None:
+    async def play(self, minutes: float) -> None:
+        """The restore comes last, since a new chain has other books, and a new process would hide a leak."""
+        await super().play(minutes)
+        async with asyncio.timeout(STAGE_SECONDS):
+            await self.train_after_restore(self.FIRST_JOB + len(self.earnings) - 1)
+        self.friends.check_logs()
+
+    async def train_after_restore(self, job: int) -> None:
         self.earned_on_former_chain = Counter({machine: self.earned(machine, job) for machine in self.TRAINERS})
         await self.restore_backup()
         await self.check_recordings(HOST)

@@ -94,9 +94,6 @@ class Rehearsal(ABC):
             if time.monotonic() > end and len(self.earnings) >= MIN_JOBS:
                 break
         self.check_outcome()
-        async with asyncio.timeout(STAGE_SECONDS):
-            await self.after_last_job(job)
-        self.friends.check_logs()
 
     # What differs between the networks
 
@@ -127,9 +124,6 @@ class Rehearsal(ABC):
     @abstractmethod
     async def after_job(self, job: int) -> None:
         """Do what is due between jobs."""
-
-    async def after_last_job(self, job: int) -> None:  # noqa: B027
-        """Do what would have spoiled the books, or hidden a leak."""
 
     @abstractmethod
     def keeper(self) -> tuple[Machine, Path]:
@@ -219,6 +213,7 @@ class Rehearsal(ABC):
         recent = self.earnings[-2] + self.earnings[-1]
         assert all(recent[friends.address(machine)] for machine in self.TRAINERS), "a trainer has not come back"
         assert {Mishap.SLEEP, Mishap.CRASH} <= set(self.mishaps.happened)
+        friends.check_logs()
         footprint.check_growth(self.footprints[1:], self.FRAGILE, self.say)  # the first job also loads libraries
 
     # Helpers
