@@ -30,7 +30,7 @@ from hydra_node.compute.exact.weights import Frozen, encoding_of, stored_array
 from hydra_node.system import filesystem
 
 STATES_FOLDER = "states"
-"""The folder in Hydra's home in which local runs keep the results of frozen layers. It may be deleted at any time."""
+"""The folder in Hydra's home in which the user's jobs keep frozen layers' results. It may be deleted at any time."""
 MAX_BYTES = 4 * 10**9
 """The most that a cache of frozen layers' results takes on disk: about twenty hours of speech."""
 _FREE_SHARE = 0.25  # of the disk's free space, beyond which the cache does not grow

@@ -46,7 +46,7 @@ def paid(tmp_path, monkeypatch) -> choice.CheckpointChoice:
     monkeypatch.setattr(choice, "complete_curve", AsyncMock())
     client = MagicMock(command=lambda text: f"hydra-node {text}")
     spec = digits_spec(steps=30, validation_split=0.1)
-    return choice.CheckpointChoice(client, MagicMock(), 1, spec, folder, Validation(), LAST, print)
+    return choice.CheckpointChoice(client, MagicMock(), 1, spec, folder, Validation(), LAST, print, MagicMock())
 
 
 @pytest.mark.parametrize(

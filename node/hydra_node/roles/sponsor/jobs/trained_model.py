@@ -12,6 +12,7 @@ from hydra_node.chain.contracts.lifecycle import job_state, opening_event
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import read_checkpoint
+from hydra_node.compute.engine.state_cache import STATES_FOLDER, StateCache
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.evaluation.curve import Metrics, ValidationCurve
@@ -115,7 +116,8 @@ async def find_model(
         own = msgspec.structs.replace(own, may_export_baseline=False)
 
     if own:
-        choice = CheckpointChoice(client, ipfs, job_id, spec, folder, own, published, report)
+        states = StateCache(session.config.home / STATES_FOLDER)
+        choice = CheckpointChoice(client, ipfs, job_id, spec, folder, own, published, report, states)
         step, checkpoint = await choice.find(step)
     elif published:
         step, checkpoint = choose_step(ValidationCurve(), published[:1], step), published[1]

@@ -1,4 +1,4 @@
-"""A paid trainer runs a speech model's frozen layers early and once, and answers for what its cache holds."""
+"""A paid job's machines run a speech model's frozen layers once, and a trainer answers for what its cache holds."""
 
 import asyncio
 import threading
@@ -16,6 +16,9 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.state_cache import StateCache
 from hydra_node.compute.engine.workload import TrainingWorkload, WorkerOptions
 from hydra_node.compute.inputs import open_program, open_samples
+from hydra_node.evaluation.curve import ValidationCurve
+from hydra_node.evaluation.results import Validation
+from hydra_node.roles.sponsor.jobs.checkpoints.scoring import load_scorer
 from hydra_node.runner.replay import Offense, replay_contribution
 from hydra_node.runner.sandbox import CacheGrant, JobSandbox
 from tests.integration.roles.sponsor.exports.test_ctc import base, sung  # noqa: F401  a fixture
@@ -101,3 +104,19 @@ def test_a_cache_outlasts_its_sandbox_and_keeps_to_its_limit(workshop, spec):
     limit = sum(map(len, entries.values())) // 2
     same, few = run(CacheGrant(workshop.root / "small", limit))
     assert same == gradient and 0 < sum(map(len, few.values())) <= limit
+
+
+def test_the_sponsor_runs_the_frozen_layers_for_its_first_checkpoint_only(workshop, base):  # noqa: F811
+    rows = [sung(workshop.root, f"{number:05b}".replace("0", "a").replace("1", "z")) for number in range(32)]
+    options = {"validation_split": 0.25, "batch": BATCH}
+    spec = store_program(workshop.ipfs, workshop.draft(base, rows, **options), TrainingOptions(**options))
+
+    def score(states, step):
+        scorer = load_scorer(workshop.ipfs, spec, Validation(), states)
+        return scorer.extend(ValidationCurve(), scorer.model.vector() + np.float32(step / 100), step)
+
+    first, second = Counting(workshop.root / "states"), Counting(workshop.root / "states")
+    before, after = score(first, 0), score(second, 1)
+    assert (len(first.threads), len(second.threads)) == (before.samples, 0)
+    assert after == score(StateCache(workshop.root / "none", max_bytes=0), 1)
+    assert after.points[0].loss != before.points[0].loss

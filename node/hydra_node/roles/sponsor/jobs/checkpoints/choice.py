@@ -14,6 +14,7 @@ from hydra_node.chain.bindings.events import Certified
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.compute.engine.state import InvalidStateError, checkpoint_buffers
+from hydra_node.compute.engine.state_cache import StateCache
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError, InvalidOptionError
@@ -74,6 +75,7 @@ class CheckpointChoice:
         validation: The held-out rows and the baseline from the job's plan.
         published: The step and the CID of the last checkpoint, once validators have published that.
         report: Receives notes on what is recomputed.
+        states: Keeps the results of the frozen layers.
     """
 
     client: ChainClient
@@ -84,6 +86,7 @@ class CheckpointChoice:
     validation: Validation
     published: tuple[int, Cid] | None
     report: Listener
+    states: StateCache
 
     async def find(self, wanted: int | None = None) -> tuple[int, Cid]:
         """Return the step and the CID of the best checkpoint, or of the one after the `wanted` steps.
@@ -113,7 +116,7 @@ class CheckpointChoice:
         spacing = checkpoint_spacing(self.spec, self.validation.samples, stops_early=self.folder.stops_early())
         if self.published and not self._has_followed(self.published[0]):
             self.folder.add_lost(self._competing_steps(self.published[0], spacing))
-        await complete_curve(self.ipfs, self.spec, self.folder, self.validation, self.published)
+        await complete_curve(self.ipfs, self.spec, self.folder, self.validation, self.published, states=self.states)
         if lost := self.folder.lost():
             self.report(
                 Note(
@@ -165,7 +168,14 @@ class CheckpointChoice:
 
     async def _recompute(self, steps: Collection[int]) -> None:
         await recompute_checkpoints(
-            self.client, self.ipfs, self.number, self.spec, folder=self.folder, validation=self.validation, steps=steps
+            self.client,
+            self.ipfs,
+            self.number,
+            self.spec,
+            folder=self.folder,
+            validation=self.validation,
+            states=self.states,
+            steps=steps,
         )
 
     async def _store(self, step: int) -> Cid:

@@ -10,6 +10,7 @@ from functools import partial
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.engine.state_cache import StateCache
 from hydra_node.compute.inputs import open_samples
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
@@ -31,6 +32,7 @@ async def recompute_checkpoints(
     *,
     folder: RunFolder,
     validation: Validation,
+    states: StateCache,
     steps: Collection[int],
 ) -> None:
     """Recompute a job's checkpoints after some `steps`, score them, and keep at least the best and the last of them.
@@ -43,7 +45,7 @@ async def recompute_checkpoints(
     """
 
     def load() -> tuple[CheckpointScorer, CertifiedJob]:
-        scorer = load_scorer(ipfs, spec, validation)
+        scorer = load_scorer(ipfs, spec, validation, states)
         train, _ = open_samples(ipfs, scorer.model.program).split(spec)
         return scorer, CertifiedJob.of(client, ipfs, number, scorer.model, train, spec=spec)
 
@@ -52,7 +54,7 @@ async def recompute_checkpoints(
         async with folder.lock(RunTask.FETCHING):
             await asyncio.to_thread(folder.prune, spec, folder.capacity(spec))
             await run_stoppable(partial(_recompute, job, folder, step))
-        await complete_curve(ipfs, spec, folder, validation, kept_scorer=lambda: scorer)
+        await complete_curve(ipfs, spec, folder, validation, states=states, kept_scorer=lambda: scorer)
 
 
 def _recompute(job: CertifiedJob, folder: RunFolder, step: int) -> None:

@@ -7,6 +7,7 @@ import joblib
 
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, read_checkpoint
+from hydra_node.compute.engine.state_cache import StateCache
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
@@ -23,13 +24,14 @@ _SMALL_MODEL_BYTES = 1 << 20  # with torch loaded, looking for its garbage would
 _log = logging.getLogger(__name__)
 
 
-def load_scorer(ipfs: IpfsClient, spec: TrainingSpec, validation: Validation) -> CheckpointScorer:
+def load_scorer(ipfs: IpfsClient, spec: TrainingSpec, validation: Validation, states: StateCache) -> CheckpointScorer:
     """Load a job's model and its held-out samples, and return the object that scores checkpoints on them. Blocking.
 
     `complete_curve` describes the arguments and the errors.
     """
     threads = max(1, joblib.cpu_count() // 2)  # this machine may also train or validate
-    model = profiler.build_model_within_memory(open_program(ipfs, spec), vectors=STATE_VECTORS + 1, threads=threads)
+    program = open_program(ipfs, spec)
+    model = profiler.build_model_within_memory(program, vectors=STATE_VECTORS + 1, threads=threads, states=states)
     return CheckpointScorer.of(ipfs, model, validation)
 
 
@@ -40,6 +42,7 @@ async def complete_curve(
     validation: Validation,
     published: tuple[int, Cid] | None = None,
     *,
+    states: StateCache,
     kept_scorer: Callable[[], CheckpointScorer] | None = None,
 ) -> None:
     """Score each of a paid job's checkpoints that has no validation result yet, and save the results one by one.
@@ -50,6 +53,7 @@ async def complete_curve(
         folder: Holds the job's checkpoints and results.
         validation: The held-out rows and the baseline from the job's plan.
         published: The step and the CID of the final model that validators have published, which is then scored too.
+        states: Keeps what the frozen layers compute for the held-out samples, which is the same for every checkpoint.
         kept_scorer: Returns a scorer that the caller keeps loaded. By default, the model is loaded for this call only.
 
     Raises:
@@ -61,7 +65,7 @@ async def complete_curve(
         return published is not None and not folder.curve().point_of(str(published[1]))
 
     def measure() -> None:
-        scorer = kept_scorer() if kept_scorer else load_scorer(ipfs, spec, validation)
+        scorer = kept_scorer() if kept_scorer else load_scorer(ipfs, spec, validation, states)
         program = scorer.model.program
         while steps := folder.unmeasured(spec):
             step = steps[0]

@@ -22,6 +22,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state, opening_event
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.engine.state_cache import STATES_FOLDER, StateCache
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.errors import HydraError
@@ -236,6 +237,7 @@ class CurveTracker:
         segment: How many steps validators sign at a time.
         own: The held-out rows and the baseline from the job's plan.
         folder: Holds the checkpoints and their results.
+        states: Keeps the results of the frozen layers.
     """
 
     client: ChainClient
@@ -245,6 +247,7 @@ class CurveTracker:
     segment: int
     own: Validation
     folder: RunFolder
+    states: StateCache
 
     @classmethod
     def of(cls, client: ChainClient, host: Host, home: Path, number: int) -> Self | None:
@@ -255,7 +258,9 @@ class CurveTracker:
         if own is None or job_state(client.history, number).ended_at:
             return None
         spec, terms = load_spec(client, host.ipfs, number)
-        return cls(client, host, number, spec, segment_steps(spec, terms), own, RunFolder.of_job(home, client, number))
+        folder = RunFolder.of_job(home, client, number)
+        states = StateCache(home / STATES_FOLDER)
+        return cls(client, host, number, spec, segment_steps(spec, terms), own, folder, states)
 
     async def run(self, report: Listener) -> None:
         """Download checkpoints, score them and stop early if that is due, until the job has ended.
@@ -322,12 +327,14 @@ class CurveTracker:
 
     @cached_property
     def _scorer(self) -> CheckpointScorer:
-        return load_scorer(self.host.ipfs, self.spec, self.own)
+        return load_scorer(self.host.ipfs, self.spec, self.own, self.states)
 
     async def _measure(self) -> None:
         is_small = self.spec.frozen_bytes + 4 * self.spec.parameters <= KEPT_MODEL_BYTES
         kept_scorer = (lambda: self._scorer) if is_small else None
-        await complete_curve(self.host.ipfs, self.spec, self.folder, self.own, kept_scorer=kept_scorer)
+        await complete_curve(
+            self.host.ipfs, self.spec, self.folder, self.own, states=self.states, kept_scorer=kept_scorer
+        )
 
     async def _stop_if_due(self) -> None:
         history = self.client.history
