@@ -9,11 +9,13 @@ import contextlib
 import ctypes
 import gc
 import sys
+import threading
 from collections.abc import Iterator
 
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
 """Parameters of `mallopt`, from glibc's malloc.h."""
 _RARE_COLLECTION_OBJECTS = 200_000  # some tens of megabytes
+_frozen_for_a_block = threading.Event()
 
 
 def retain_freed_memory() -> None:
@@ -45,14 +47,15 @@ def infrequent_garbage_collection() -> Iterator[None]:
     Such work creates many lasting objects. At the usual rate, Python scans all of torch and transformers again and
     again, for a sixth of the time.
     """
-    usual, was_frozen = gc.get_threshold(), gc.get_freeze_count()
+    usual = gc.get_threshold()
     gc.set_threshold(_RARE_COLLECTION_OBJECTS)
     try:
         yield
     finally:
         if usual[0] != _RARE_COLLECTION_OBJECTS:  # or the context of another thread restores it
             gc.set_threshold(*usual)
-            if not was_frozen:  # as a program's first imports are, for good
+            if _frozen_for_a_block.is_set():
+                _frozen_for_a_block.clear()
                 gc.unfreeze()
 
 
@@ -63,6 +66,9 @@ def keep_existing_objects() -> None:
     block it does nothing.
     """
     if gc.get_threshold()[0] == _RARE_COLLECTION_OBJECTS:
+        # A program's first imports stay frozen. Counting them visits each one, so it is done only here.
+        if not gc.get_freeze_count():
+            _frozen_for_a_block.set()
         gc.freeze()
 
 
