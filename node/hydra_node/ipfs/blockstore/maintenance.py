@@ -10,6 +10,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.threads import to_store_thread
 
 POLL_SECONDS = 0.5
+RESTART_SECONDS = 60.0
 INITIAL_BACKOFF = 2.0
 MAX_BACKOFF = 300.0
 PINS_PER_CHECK = 100
@@ -40,6 +41,15 @@ async def complete_pins(store: BlockStore, reader: FetchingReader) -> None:
     All pins are checked, a few at a time, at the start and whenever a block is found corrupt or the quota changes. A
     failed repair is retried with backoff.
     """
+    while True:
+        try:
+            await _watch_pins(store, reader)
+        except OSError as error:  # such as too many open files, which passes
+            _log.warning("cannot check the pinned content now: %s", error)
+            await asyncio.sleep(RESTART_SECONDS)
+
+
+async def _watch_pins(store: BlockStore, reader: FetchingReader) -> None:
     clock = asyncio.get_running_loop().time
     seen: tuple[int, ...] = ()
     failed: list[Cid] = []

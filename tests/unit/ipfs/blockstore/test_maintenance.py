@@ -104,3 +104,23 @@ async def test_a_timeout_is_logged_with_its_reason(tmp_path, caplog):
     async with running(store, FetchingReader(store, fetch)):
         await until(lambda: "not complete yet" in caplog.text)
     assert "timed out" in caplog.text
+
+
+async def test_repairs_go_on_after_a_moment_with_too_many_open_files(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(maintenance, "RESTART_SECONDS", 0.01)
+    store = BlockStore(tmp_path)
+    data = b"wanted"
+    failures = [OSError(errno.EMFILE, "Too many open files")]
+
+    def read_quota() -> None:
+        if failures:
+            raise failures.pop()
+
+    async def fetch(*wanted: Cid) -> None:
+        store.put_all(dict.fromkeys(wanted, data))
+
+    pin_and_lose(store, data)
+    store.read_quota = read_quota
+    async with running(store, FetchingReader(store, fetch)):
+        await until(lambda: store.has(Cid.of(Multicodec.RAW, data)))
+    assert "cannot check the pinned content now: [Errno 24] Too many open files" in caplog.text
