@@ -21,6 +21,8 @@ from filelock import FileLock, Timeout
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.system import filesystem, terminal
 
+_own_ids: set[str] = set()
+
 
 class Rank(IntEnum):
     """A process's priority for running the peer-to-peer node of a data directory that several processes share.
@@ -93,6 +95,7 @@ def register(folder: Path, rank: Rank, *, unlocked: bool = False, **serves: str)
     """
     control = filesystem.private_directory(filesystem.private_directory(folder) / "control")
     file = control / f"{secrets.token_hex(8)}.json"
+    _own_ids.add(file.stem)
     try:
         with FileLock(file.with_suffix(".lock"), thread_local=False):
             me = Registration(file, ProcessRecord(os.getpid(), rank, unlocked, serves))
@@ -107,6 +110,7 @@ def register(folder: Path, rank: Rank, *, unlocked: bool = False, **serves: str)
             yield me
     finally:
         _remove(file)
+        _own_ids.discard(file.stem)
 
 
 def processes(folder: Path) -> dict[str, ProcessRecord]:
@@ -116,11 +120,8 @@ def processes(folder: Path) -> dict[str, ProcessRecord]:
     """
     found = {}
     for file in folder.glob("control/*.json"):
-        try:
-            # A process ID could have been reused, but a lock that can be taken proves that its holder has gone.
-            with FileLock(file.with_suffix(".lock"), timeout=0):
-                pass
-        except Timeout:
+        # A node asks several times a second, and Wine keeps a file open for each test of a held lock.
+        if file.stem in _own_ids or _is_running(file):
             # It has just exited, or its record is damaged until its next update. The node's own lock still holds.
             with contextlib.suppress(FileNotFoundError, ValueError):
                 found[file.stem] = msgspec.json.decode(filesystem.read_shared(file), type=ProcessRecord)
@@ -156,6 +157,15 @@ def request_retirement(folder: Path) -> None:
     for name, each in processes(folder).items():
         if each.validates:
             (folder / "control" / f"{name}.retire").touch()
+
+
+def _is_running(file: Path) -> bool:
+    """Test a registration's lock. A process ID may be reused, but a free lock proves that its holder has gone."""
+    try:
+        with FileLock(file.with_suffix(".lock"), timeout=0):
+            return False
+    except Timeout:
+        return True
 
 
 def _remove(file: Path) -> None:

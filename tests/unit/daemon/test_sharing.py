@@ -7,8 +7,10 @@ import stat
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
+from filelock import FileLock
 
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
@@ -72,6 +74,19 @@ def test_entry_of_a_killed_process_is_removed(tmp_path: Path) -> None:
         record = file.read_bytes()
     file.write_bytes(record)
     assert not processes(tmp_path) and not file.exists()
+
+
+def test_a_process_tests_only_the_locks_of_others(tmp_path, monkeypatch) -> None:
+    """Under Wine, testing its own would use up a volunteer's 20,000 open files in half an hour."""
+    with register(tmp_path, Rank.SERVICE), register(tmp_path, Rank.EXCLUSIVE):
+        own = processes(tmp_path)
+        other = tmp_path / "control" / "other.json"
+        other.write_bytes(other.with_stem(min(own)).read_bytes())
+        monkeypatch.setattr("hydra_node.session.registry.FileLock", tested := MagicMock(wraps=FileLock))
+        with FileLock(other.with_suffix(".lock")):
+            assert processes(tmp_path).keys() == {*own, "other"}
+        assert [call.args for call in tested.call_args_list] == [(other.with_suffix(".lock"),)]
+        assert len(own) == 2 and processes(tmp_path) == own
 
 
 @pytest.mark.skipif(os.name == "nt", reason="POSIX permissions")
