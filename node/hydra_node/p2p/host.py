@@ -82,6 +82,7 @@ class Host:
         bootstrap: Sequence[str] = (),
         identity: Identity | None = None,
         guest: bool = False,
+        remembers_peers: bool = True,
         upload_limit: float | None = None,
         read_quota: Callable[[], int | None] = lambda: None,
         options: PeerOptions | None = None,
@@ -96,6 +97,7 @@ class Host:
             guest: Run under a temporary peer key, and share the block store with the directory's regular node, which
                 may be running in another process. A guest also bootstraps from that node and its peers, and leaves it
                 to that node to announce, repair and clean the store.
+            remembers_peers: If False, no peer that the directory knows is dialed, and none is saved.
             upload_limit: Total block upload rate in bytes per second, or None for unlimited.
             read_quota: Returns the block store's current quota in bytes, or None for unlimited.
             options: How the node presents itself to peers.
@@ -108,9 +110,9 @@ class Host:
             StorageError: The block store or the RPC server cannot be opened.
         """
         entries = [PeerAddress.parse(text) for text in bootstrap]
-        if guest:
+        if guest and remembers_peers:
             entries += _known_peers(directory)
-        state = directory / ("guest" if guest else "peer")
+        state = directory / ("guest" if guest else "peer") if remembers_peers else None
         host, port = parse_listen(listen or default_listen_address(bootstrap_hosts(entries, state)))
         if identity is None:
             identity = Identity.generate() if guest else Identity.load_or_create(directory / KEY_FILE)

@@ -199,7 +199,9 @@ class WalletNode:
         options = PeerOptions(relay_limit=0, client_mode=True)
         read_quota = _follow_disk_limit(self.session.config.home)
         folder = filesystem.private_directory(self.folder)
-        return Host.start(folder, listen="127.0.0.1:0", guest=True, read_quota=read_quota, options=options)
+        return Host.start(
+            folder, listen="127.0.0.1:0", guest=True, remembers_peers=False, read_quota=read_quota, options=options
+        )
 
     @contextlib.asynccontextmanager
     async def shared(self, client: ChainClient, *jobs: int) -> AsyncIterator[Host]:

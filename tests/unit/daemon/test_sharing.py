@@ -12,14 +12,16 @@ from unittest.mock import MagicMock
 import pytest
 from filelock import FileLock
 
+from hydra_node import Client, Config
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.p2p.host import API_FILE, Host
+from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.runner import disk, kept_weights
-from hydra_node.session.node import ElectionCandidate
+from hydra_node.session.node import ElectionCandidate, WalletNode
 from hydra_node.session.registry import Rank, processes, register, request_stop
 from tests.support.systems import WINDOWS
 
@@ -107,6 +109,20 @@ async def test_node_serves_what_a_guest_adds(tmp_path: Path) -> None:
         async with Host.start(tmp_path / "a", guest=True) as guest:
             cid = await asyncio.to_thread(guest.ipfs.add, b"content")
         assert await asyncio.to_thread(other.ipfs.cat, cid) == b"content"
+
+
+async def test_an_unconnected_peer_dials_nobody_whom_the_node_or_a_guest_has_met(tmp_path, monkeypatch) -> None:
+    own = WalletNode(Client(Config.load(home=tmp_path / "home")).session)
+    async with Host.start(tmp_path / "member") as member:
+        cid = await asyncio.to_thread(member.ipfs.add, b"content")
+        for is_guest in (False, True):
+            async with Host.start(own.folder, guest=is_guest, bootstrap=[str(member.address)]) as host:
+                await host.fetch(cid, timeout=30)
+        monkeypatch.setattr(PeerNode, "start", started := MagicMock(wraps=PeerNode.start))
+        async with own.unconnected() as host:
+            assert await asyncio.to_thread(host.ipfs.cat, cid) == b"content"
+    *_, bootstrap_peers, saved_state = started.call_args.args
+    assert (bootstrap_peers, saved_state) == ([], None)
 
 
 async def test_ended_job_frees_its_quota_and_spares_other_pins(tmp_path: Path) -> None:
