@@ -63,7 +63,13 @@ def take_top(rows: Iterator[Row]) -> list[Row]:
 
 def count_titles(top: Sequence[Row], options: ReadOptions) -> int:
     """Return how many of the `top` rows of a table are titles or comments above its header."""
-    return next((index for index, row in enumerate(top) if not _is_title(row, top[index + 1 :], options)), 0)
+    plain = [row for row in top if not row.is_comment]
+    for index, row in enumerate(top):
+        if not row.is_comment:
+            plain = plain[1:]
+        if not _is_title(row, top[index + 1 :], plain, options):
+            return index
+    return 0
 
 
 def count_names(row: Row, below: Sequence[Row], options: ReadOptions) -> int:
@@ -107,8 +113,8 @@ def name_columns(file: File, top: Sequence[Row], unit: str) -> tuple[list[str], 
     return names, top[titles:]
 
 
-def _is_title(row: Row, below: Sequence[Row], options: ReadOptions) -> bool:
-    plain = [each for each in below if not each.is_comment]
+def _is_title(row: Row, below: Sequence[Row], plain: Sequence[Row], options: ReadOptions) -> bool:
+    """Judge a row by those `below` it, of which the `plain` ones are no comments."""
     used = _used_columns(plain)
     if plain and row.is_comment:
         return len(used) < 2 or _is_remark(row, below, plain, used, options)
