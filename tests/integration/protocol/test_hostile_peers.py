@@ -41,8 +41,16 @@ def default_recursion_limit() -> Iterator[None]:
 
 @pytest.mark.slow
 def test_nodes_keep_a_recursion_limit_that_protects_the_c_stack() -> None:
-    modules = "sys, web3, hydra_node.cli.main, hydra_validator.validator"
-    subprocess.run([sys.executable, "-c", f"import {modules}; assert sys.getrecursionlimit() <= 3000"], check=True)
+    """A program's own import of web3 raises the limit, until the node loads what it signs with."""
+    program = """
+import sys, pytest, web3, hydra_node.cli.main, hydra_validator.validator
+from hydra_node.p2p.dht import records
+with pytest.raises(records.InvalidDhtRecordError):
+    records.decode(b"\\x97" + records.encode(records.Record("key", b"", "", 0, 0, bytes(64)))[1:] + b"\\x91" * 10**6)
+import hydra_node.chain.wallet.signatures
+assert sys.getrecursionlimit() <= 3000
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 """MessagePack arrays, which a decoder skips recursively in an unknown field."""
