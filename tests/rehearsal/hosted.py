@@ -291,11 +291,13 @@ class HostedRehearsal(Rehearsal):
     async def train_after_restore(self, job: int) -> None:
         self.earned_on_former_chain = Counter({machine: self.earned(machine, job) for machine in self.TRAINERS})
         await self.restore_backup()
-        await self.check_recordings(HOST)
         await self.train(FIRST_JOB_OF_THE_NEW_CHAIN)
         await self.check_pay(FIRST_JOB_OF_THE_NEW_CHAIN)
         await self.verify(FIRST_JOB_OF_THE_NEW_CHAIN)
         await self.check_status(FIRST_JOB_OF_THE_NEW_CHAIN)
+        self.friends.installations[HOST] = Installation.VALIDATOR  # reading recordings needs an extra
+        await self.check_recordings(HOST)
+        self.say("the new chain has paid a job, and the recordings and the credits are kept")
 
     async def restore_backup(self) -> None:
         friends = self.friends
