@@ -24,6 +24,7 @@ from filelock import FileLock, Timeout
 from msgspec.structs import replace
 
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.events.rollbacks import ChainReplacedError
 from hydra_node.chain.wallet.password import Password, read_password, withhold_from_descendants
 from hydra_node.daemon import LOG_FILE, background, pause, saved_password, volunteer_folder
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publish
@@ -44,6 +45,7 @@ from hydra_node.system import allocator, filesystem, processes, supervisor, term
 
 RETRY_SECONDS = 30.0
 STOP_POLL_SECONDS = 0.5
+_NEW_CHAIN = "the host has replaced its chain, and this computer is about to join the new one"
 
 _log = logging.getLogger("hydra_node.daemon")
 
@@ -85,9 +87,12 @@ class EnrolledDaemon:
                 except DirectoryBusyError as error:  # the owner runs another trainer, whose report must stay
                     _log.warning("%s", error)
                     _wait_to_retry()
+                except ChainReplacedError:
+                    running.close()
+                    self._wait_after(_NEW_CHAIN)
                 except Exception as error:  # noqa: BLE001  it is logged and published
                     _log.exception("the daemon failed, and will try again")
-                    self._wait_after(error)
+                    self._wait_after(str(error))
 
     def _start(self, password: Password | None, running: contextlib.ExitStack) -> Operation[None]:
         """Start the work that the enrollment allows, until `running` closes, and return the part to wait for."""
@@ -149,8 +154,8 @@ class EnrolledDaemon:
             pause.begin(self.home, pause.Pause(reason))
             noted.touch()
 
-    def _wait_after(self, error: Exception) -> None:
-        self._publish(TrainerState.WAITING if self.enrollment.trains else TrainerState.STOPPED, str(error))
+    def _wait_after(self, reason: str) -> None:
+        self._publish(TrainerState.WAITING if self.enrollment.trains else TrainerState.STOPPED, reason)
         try:
             _wait_to_retry()
         except KeyboardInterrupt:
@@ -178,14 +183,21 @@ def main() -> None:
             if arguments.mode is Mode.ENROLLED:
                 _run_enrolled(home, arguments.password_file)
             else:
-                password = arguments.password_file and read_password(arguments.password_file)
-                session = _open_session(Config.load(home=home), _log_event, password)
-                background.serve(session, arguments.mode).wait()
+                _serve(home, arguments.mode, arguments.password_file and read_password(arguments.password_file))
     except HydraError as error:
         _log.error("%s", error)
         sys.exit(str(error))  # the command that waits for the start quotes this
     # The interpreter would wait for a thread that is blocked on an endpoint. All work in threads is crash-safe.
     os._exit(0)
+
+
+def _serve(home: Path, mode: Mode, password: Password | None) -> None:
+    while True:
+        session = _open_session(Config.load(home=home), _log_event, password)
+        try:
+            return background.serve(session, mode).wait()
+        except ChainReplacedError:
+            _log.info(_NEW_CHAIN)
 
 
 def _run_enrolled(home: Path, password_file: Path | None) -> None:

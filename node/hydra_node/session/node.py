@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from hydra_node.chain.events.rollbacks import ChainReplacedError
 from hydra_node.chain.wallet.keystore import WalletNotFoundError
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
@@ -258,6 +259,7 @@ class WalletNode:
         *,
         is_named: bool = False,
         on_idle: Callable[[], None] = lambda: None,
+        on_chain_replaced: Callable[[], None] = lambda: None,
     ) -> AsyncIterator[Host]:
         """Run the wallet's peer for the duration of an `async with` block, without regard for other processes.
 
@@ -267,17 +269,23 @@ class WalletNode:
             options: How the peer presents itself. By default it relays for nobody, since it probably runs in a home.
             is_named: Whether to use the peer key by which the chain knows the wallet; see `peer_key`.
             on_idle: Called whenever no duty is left.
+            on_chain_replaced: Called if the duties have ended because the host has begun a new chain.
         """
         from hydra_node.p2p.node.peer import PeerOptions
 
-        recovery = Recovery(self.folder, _log_event)
+        async def perform_duties(host: Host, client: ChainClient, account: str) -> None:
+            perform = partial(self.session.daemon.perform_duties, self.session, host, client, account, on_idle)
+            try:
+                await Recovery(self.folder, _log_event).run(perform)
+            except ChainReplacedError:
+                on_chain_replaced()
+
         starting = self._peer(client, options or PeerOptions(relay_limit=0), is_named=is_named)
         async with starting as host, TaskOwner() as tasks:
             if client is not None:
                 with contextlib.suppress(WalletNotFoundError):  # a bootstrap peer needs no wallet
                     account = client.address if client.sender else self.session.address
-                    perform = self.session.daemon.perform_duties
-                    tasks.start(recovery.run(partial(perform, self.session, host, client, account, on_idle)))
+                    tasks.start(perform_duties(host, client, account))
             yield host
 
     async def serve(
@@ -290,6 +298,9 @@ class WalletNode:
             report: Is told when the peer starts to serve.
             relays: Whether to relay traffic for other peers.
             until_idle: Return once no duty is left, instead of running until canceled.
+
+        Raises:
+            ChainReplacedError: The host has begun a new chain, for which this node would block its data directory.
         """
         from hydra_node.p2p.node.peer import PeerOptions
 
@@ -297,14 +308,20 @@ class WalletNode:
         options = PeerOptions(relay_limit=relay_limit * 1e6)
         caveat = "" if client and client.sender else f"; {CANNOT_SIGN}"
         finished = asyncio.Event()
+        is_replaced = False
 
         def on_idle() -> None:
             if until_idle:
                 finished.set()
 
+        def on_chain_replaced() -> None:
+            nonlocal is_replaced
+            is_replaced = True
+            finished.set()
+
         @contextlib.asynccontextmanager
         async def run_node() -> AsyncIterator[Host]:
-            async with self.running(client, options, on_idle=on_idle) as host:
+            async with self.running(client, options, on_idle=on_idle, on_chain_replaced=on_chain_replaced) as host:
                 details = {"address": str(host.address), "data_dir": str(self.folder)}
                 report(Notice(f"serving at {host.address}{caveat}", Topic.SERVING, details=details))
                 yield host
@@ -313,6 +330,8 @@ class WalletNode:
             me.update(until_idle=until_idle)
             async with ElectionCandidate(self.folder, me, run_node).run_election():
                 await finished.wait()
+        if is_replaced:
+            raise ChainReplacedError
 
     def hand_over(self, report: Listener, job: int, submission: int | None = None) -> None:
         """Start the background daemon unless it is running, so that a command can exit and leave a job's work to it.
