@@ -85,12 +85,14 @@ class Certifier:
         head: The certified head: the last certified step and its digests, as they are on chain.
         trainers: This member's latest view of the trainers.
         is_checking: Set while this member computes, because its own delay is not the trainers' fault.
+        is_loading: Set while this member, which has come to a running job, loads the model and its own state.
         is_closing: Set once trainers must stop, because the job was canceled or nears its deadline.
     """
 
     def __init__(self, timing: AuditTiming, backlog: Backlog, now: float) -> None:
         self.head = CertifiedHead()
         self.is_checking = False
+        self.is_loading = False
         self.is_closing = False
         self.timing = timing
         self._backlog = backlog
@@ -135,7 +137,8 @@ class Certifier:
     def on_trainers(self, trainers: TrainerView, now: float) -> None:
         """Record which trainers are online and working. Call this regularly, since it also advances the timeouts."""
         self._backlog.on_time(now, is_closing=self.is_closing)
-        if self._is_behind:  # the trainers may be waiting for this member, so their clocks stand still
+        # The trainers may be waiting for this member, so their clocks stand still.
+        if self._is_behind or self.is_loading:
             self._checked_at = now
             self._segment_began_at = min(now, self._segment_began_at + now - self._observed_at)
         self._observed_at = now

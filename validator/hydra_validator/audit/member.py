@@ -192,6 +192,7 @@ class CommitteeMember:
         self._head = partial(certified_head_of, self._history, self._job_id)
         self._backlog = Backlog(sampling, timing)
         self._certifier = Certifier(timing, self._backlog, time.monotonic())
+        self._certifier.is_loading = bool(self._head().launch)
         self._replayer = Replayer(resources, self._backlog, self._certifier.on_convicted)
         self._missed = MissedSteps(resources, self._backlog, self._replayer, self._head())
         self._seats = SeatAllocator(timing, time.monotonic())
@@ -320,11 +321,15 @@ class CommitteeMember:
         """Continue from the state at the certified head. Return False if that state is not available now."""
         resources = self._resources
         head = self._certifier.head
-        await self._missed.draw_up_to(head)
-        swarm = swarm_id(self._client, self._job_id, head.launch)
-        roster = Roster(self._enrollment.peers(head.roster), head.first_step)
-        call = partial(sandboxed.resume, resources.settings, head.step, head.state, swarm, roster)
-        if not await resources.follow("the state", call):
+        try:
+            await self._missed.draw_up_to(head)
+            swarm = swarm_id(self._client, self._job_id, head.launch)
+            roster = Roster(self._enrollment.peers(head.roster), head.first_step)
+            call = partial(sandboxed.resume, resources.settings, head.step, head.state, swarm, roster)
+            is_rebuilt = await resources.follow("the state", call)
+        finally:
+            self._certifier.is_loading = False  # once only, and not for a download, which others could drag out
+        if not is_rebuilt:
             has_state = await resources.download_state(head, lambda: self._certifier.head.restarts == head.restarts)
             if not has_state or not await resources.follow("the state", call):
                 return False

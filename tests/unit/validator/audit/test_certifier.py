@@ -192,6 +192,21 @@ def test_trainers_that_only_claim_to_train_are_restarted_but_the_members_own_wor
     assert certifier.launch_to_start(STALL) is None
 
 
+def test_a_member_that_returns_to_a_running_job_times_the_trainers_once_it_has_loaded_the_model() -> None:
+    certifier = certifier_of(0.0)
+    certifier.is_loading = True
+    certifier.on_head(restarted(CertifiedHead(), Launch(list(JOINED), [], 0)), 0)
+    loaded_at = 5 * STALL
+    certifier.on_trainers(TRAINING, loaded_at)
+    assert certifier.launch_to_start(loaded_at) is None
+
+    certifier.is_loading = False
+    certifier.on_resumed(position(0))
+    certifier.on_trainers(TRAINING, loaded_at + STALL - 1)
+    assert certifier.launch_to_start(loaded_at + STALL - 1) is None
+    assert certifier.launch_to_start(loaded_at + STALL) is not None
+
+
 def test_a_step_just_before_each_timeout_does_not_hold_a_job_until_its_deadline() -> None:
     certifier = certifier_of(duration=1000)
     certifier.on_head(following(0).head, 0)
