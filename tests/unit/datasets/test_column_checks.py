@@ -378,7 +378,7 @@ def test_earlier_turns_are_read_from_a_history(read, history):
 
 
 def test_a_history_that_is_a_text_is_not_silently_left_out(read):
-    with pytest.raises(InvalidDataError, match="--prompt prompt,history"):
+    with pytest.raises(InvalidDataError, match=r'--prompt "?prompt,history'):  # Windows needs the quotes
         read(PAIRS | {"history": ["smoker", "none known"]})
 
 

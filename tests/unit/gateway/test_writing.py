@@ -35,6 +35,7 @@ from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from tests.support.collections import add_archive, create, give, holds, offer
 from tests.support.recordings import speak, tone
+from tests.support.systems import not_on_windows
 
 # A model that says how many bytes it has heard, and fails on a clip of four.
 MODEL = """
@@ -267,6 +268,7 @@ async def test_dictation_is_for_the_confirmed_is_bounded_and_leaves_nothing(page
     assert await status_of(dictate("Ada", b"secret")) == 503
 
 
+@not_on_windows("uvloop")
 def test_a_model_that_has_closed_its_input_counts_as_failed_on_uvloop(tmp_path, monkeypatch):
     deaf = "import os, time; os.read(0, 99); os.close(0); print('0', flush=True); time.sleep(60)"
     monkeypatch.setattr(dictation, "_WORKER", ("-c", deaf))
