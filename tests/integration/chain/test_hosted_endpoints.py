@@ -2,6 +2,7 @@
 
 import json
 import math
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial
@@ -307,6 +308,9 @@ def test_deploy_and_doctor_work_under_faults(world: World) -> None:
     rpc, file = f"--rpc={world.proxy.url}", world.folder / "second.json"
     deployed = run_in(world.folder, "deploy", str(file), "--profile=testnet", rpc, "--yes")
     assert deployed.returncode == 0, deployed.stderr
+    # This chain's clock counts its blocks, so it has drifted by whatever the earlier tests have taken.
+    Rpc(world.network.url).request("evm_setTime", int(time.time()))
+    Rpc(world.network.url).request("evm_mine")
     findings = json.loads(run_in(world.folder, "doctor", f"--deployment={file}", rpc, "--json").stdout)["items"]
     assert {"chain", "clock"} <= {each["check"] for each in findings if each["ok"]}, findings
 
