@@ -200,8 +200,8 @@ class Reachability:
     def describe(self) -> str:
         """Return a phrase for the user on how peers reach this node, such as "directly at 198.51.100.7 port 4001"."""
         if self.confirmed:
-            host, port = self.confirmed[0]
-            means = ", which the router opened with UPnP" if self.mapping.external_port else ""
+            host, port = max(self.confirmed, key=lambda each: is_public(each.host))
+            means = ", which the router opened with UPnP" if self.mapping.external_port and is_public(host) else ""
             return f"directly at {host} port {port}{means}"
         if any(report.result.relays for report in self.reports):
             return f"by hole punching or through a relay, because {self.obstacle()}"

@@ -59,3 +59,17 @@ async def test_one_false_success_costs_neither_the_relays_nor_the_port_mapping()
     node.mapping = router = AsyncMock(external_port=None)
     await node.map_port()
     router.renew.assert_awaited_once()
+
+
+@pytest.mark.parametrize(
+    ("hosts", "expected"),
+    [
+        (["127.0.0.1", "8.8.8.8"], "directly at 8.8.8.8 port 4001, which the router opened with UPnP"),
+        (["127.0.0.1"], "directly at 127.0.0.1 port 4001"),
+    ],
+)
+def test_the_router_is_credited_only_with_a_public_address(hosts, expected) -> None:
+    reachability = Reachability(MagicMock(), HOME, None, relays=False)
+    reachability.mapping = MagicMock(external_port=4001)
+    reachability.reports = [saw(place, host) for place, host in enumerate(hosts)]
+    assert reachability.describe() == expected
