@@ -4,6 +4,7 @@ import asyncio
 import json
 import zipfile
 
+import psutil
 import pytest
 
 from harness.scripted_person import PageRefusedError, ScriptedPerson, encode_upload
@@ -105,6 +106,29 @@ def test_one_clip_is_withdrawn_and_brought_back(group):
     stored.undo_withdrawal(1)
     kept(group, 2)
     assert group.pull()[gone]["text"] == "the right words"
+
+
+def test_phones_find_a_collection_open_while_its_next_campaign_takes_over(group):
+    """The page is held up, so that it learns at once that one campaign has closed and that the next has opened."""
+    host = group.host
+    with host.phone("Ada") as (session, page):
+        session.headers["Connection"] = "close"  # an idle connection would expire in the very moment of its next use
+
+        def items_wanted():
+            campaigns = session.get(f"{page}data/campaigns").json()["campaigns"]
+            return campaigns[0]["items_wanted"] if campaigns else None
+
+        before = wait_for(items_wanted)
+        services = psutil.Process(host.network.status().pid).children()
+        [process] = (each for each in services if "hydra_node.hosting.page" in each.cmdline())
+        process.suspend()
+        try:
+            host.owner.collection(1).reopen(items=10 * before)
+        finally:
+            process.resume()
+        while (wanted := items_wanted()) == before:
+            session.get(f"{page}data/campaigns/1/admission").raise_for_status()
+        assert wanted and wanted > before
 
 
 def test_a_member_who_holds_the_budget_delays_nobody(tmp_path, sentences):

@@ -16,8 +16,9 @@ from dataclasses import asdict, replace
 from functools import partial
 from typing import Any
 
-from hydra_node.chain.bindings.events import Committed, Revoked
+from hydra_node.chain.bindings.events import Committed, JobOpened, Revoked
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.collection.folder import Collection
 from hydra_node.collection.state import Upload
@@ -60,6 +61,7 @@ class PeopleRelayer(Relayer):
         self._people = people
         self._offers = offered
         self._open: dict[int, tuple[int, Collection]] = {}  # the campaign and the collection, by the latter's number
+        self._latest_policies: dict[int, CampaignPolicy] = {}  # of the campaigns in `_open`, by the same numbers
         self._by_commitment: dict[str, str] = {}  # the ID of each stored submission, by its hash in hexadecimal
         self._handed_over: set[tuple[int, int]] = set()  # the campaign and the upload, so that each is tried once
         self._submitted_at = 0.0
@@ -70,9 +72,9 @@ class PeopleRelayer(Relayer):
     def open_campaigns(self) -> dict[int, CampaignPolicy]:
         policies = super().open_campaigns()
         return {
-            number: policies[campaign]
+            number: policies.get(campaign) or self._latest_policies[number]
             for number, (campaign, collection) in sorted(self._open.items(), reverse=True)
-            if campaign in policies and not collection.state.is_closed
+            if (campaign in policies or self._has_successor(campaign, collection)) and not collection.state.is_closed
         }
 
     def campaign_of(self, number: int) -> int:
@@ -107,6 +109,14 @@ class PeopleRelayer(Relayer):
             return offer
         raise RelayRefusedError(f"campaign {campaign} is not accepting data through this gateway")
 
+    def _has_successor(self, campaign: int, collection: Collection) -> bool:
+        """Return whether a later campaign is about to take a collection over, which is offered as before until then."""
+        latest = collection.state.campaigns[-1]
+        if latest == campaign:
+            return False
+        job = job_state(self._history, latest) if self._history.latest(JobOpened, job_id=latest) else None
+        return job is None or not (job.ended_at or job.canceled_at)
+
     # What people do. These methods block.
 
     def submit(self, number: int, found: Sequence[items.Item], person: Person) -> Upload:
@@ -128,7 +138,7 @@ class PeopleRelayer(Relayer):
             if new.item_count > room:
                 raise RelayRefusedError(f"the campaign has room for {room} more items, not for {new.item_count}")
             upload = collection.receive(found, person.account, new.cid, new.commitment)
-            if self._may_hand_over(campaign, collection, upload):
+            if self._is_open(campaign) and self._may_hand_over(campaign, collection, upload):
                 self._queue(new, payload, upload)
         return upload
 
@@ -182,13 +192,14 @@ class PeopleRelayer(Relayer):
 
     def _due_steps(self) -> dict[str, Callable[[], None]]:
         due = super()._due_steps()
-        found = {}
+        found = {number: offer for number, offer in self._open.items() if self._has_successor(*offer)}
         for campaign, policy in sorted(Relayer.open_campaigns(self).items()):
             collection = self._people.collections.get(campaign)
             if collection is None or all(each.campaign != campaign for each in collection.state.rounds):
                 due[f"open {campaign}"] = partial(self._open_collection, campaign, policy)
                 continue
             found[collection.number] = (campaign, collection)
+            self._latest_policies[collection.number] = policy
             waiting = (each for each in collection.uploads() if each.needs_campaign)
             if campaign == collection.state.campaigns[-1] and any(
                 self._may_hand_over(campaign, collection, each) for each in waiting
