@@ -46,6 +46,7 @@ WINEDLLOVERRIDES+=';mountmgr.sys='  # every stat() would ask this service, which
 export ONEDNN_MAX_CPU_ISA=AVX2 MKL_ENABLE_INSTRUCTIONS=AVX2  # torch would use AMX, which Wine does not enable
 export KMP_AFFINITY=disabled  # torch's OpenMP would ask for the NUMA layout, which Wine 8 cannot tell
 unset PYTHONPATH PYTHONUTF8 PYTHONIOENCODING DISPLAY TMPDIR
+unset OPENBLAS_CORETYPE  # OpenBLAS 0.3.34 overruns its stack if Haswell's kernels are forced on a Zen 4 or 5
 # Windows Python accepts pipes of Linux as its standard streams, but not files or terminals.
 # Nothing waits for the end of standard error, which Wine passes on even to processes in the background.
 : | wine "$@" 2> >(cat >&2) | cat
