@@ -20,6 +20,8 @@ that are given their fault as the reason. The case `unspoiled` has these metrics
   raises it where there are many speakers with few clips each, so pass more `--clips` for such an archive.
 - `given_a_reason` is the share of clips that are said to have a fault. A real archive has some that do.
 - `cpu_seconds_per_audio_second` is the cost of measuring, on one thread and without loading the model.
+- `cpu_seconds_to_rank` is the cost of ranking 36,000 measured clips, which are fifty hours. It is the higher of the
+  costs for one speaker and for as many speakers as clips.
 """
 
 import argparse
@@ -54,6 +56,7 @@ SPOILED, DOUBTED = 0.1, 0.2
 SUBMISSION = 5
 FEWEST_CLIPS, MOST_CLIPS, SAMPLE_SECONDS = 300, 1200, 2400
 """By default, the sample has as many clips as last `SAMPLE_SECONDS`, within these limits."""
+RANKED_CLIPS = 36_000
 COMPARED_CLIPS = 20
 """The fewest clips of a speaker from which `doubt_ratio` is computed."""
 _SIMILAR_SENTENCES = 5
@@ -184,6 +187,15 @@ def doubt_ratios(is_doubted: NDArray[np.bool_], speakers: Sequence[str]) -> dict
     return ratios
 
 
+def ranking_seconds(measures: Sequence[ClipMeasures], speakers: int) -> float:
+    """Return the CPU time that it takes to rank RANKED_CLIPS repetitions of these clips, shared among `speakers`."""
+    repeated = [measures[index % len(measures)] for index in range(RANKED_CLIPS)]
+    names = [str(index % speakers) for index in range(RANKED_CLIPS)]
+    started = time.process_time()
+    assess_clips(repeated, names)
+    return time.process_time() - started
+
+
 def run(meter: ClipMeter, sample: Sequence[SpokenClip], random: np.random.Generator) -> Iterator[result.Row]:
     """Yield the results of all cases. The unspoiled clips are measured once, since no clip affects another."""
     speakers, texts = [each.speaker for each in sample], [each.text for each in sample]
@@ -193,6 +205,8 @@ def run(meter: ClipMeter, sample: Sequence[SpokenClip], random: np.random.Genera
     doubts = assess_clips(unspoiled, speakers)
     told = [doubt.fault is not ClipFault.NONE for doubt in doubts]
     yield result.row("unspoiled", "hydra", "cpu_seconds_per_audio_second", "s", [cost])
+    ranking = max(ranking_seconds(unspoiled, count) for count in (1, RANKED_CLIPS))
+    yield result.row("unspoiled", "hydra", "cpu_seconds_to_rank", "s", [ranking])
     yield result.row("unspoiled", "hydra", "given_a_reason", "", [sum(told) / len(told)])
     if ratios := doubt_ratios(most_doubted(doubts, random), speakers):
         yield result.row("unspoiled", "hydra", "doubt_ratio", "", [max(ratios.values())])
