@@ -87,7 +87,7 @@ class ChainEndpoint:
         try:
             hello = msgspec.json.decode(await _read(stream, greeting.MAX_GREETING_BYTES), type=Greeting)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, EOFError) as error:
-            log_refusal(log, "refused a malformed greeting from %s", stream.host)
+            log_refusal(log, "refused a malformed greeting from %s", stream.host or "an unknown address")
             raise HandshakeFailedError("the greeting is malformed") from error
         key = Identity.from_seed(hello.secret).public_key
         refusal = self._admit(key, hello.application)
