@@ -26,13 +26,14 @@ It is more than a member can ever spend. Instead of by the cost of gas, the host
 time of its requests.
 """
 TREASURY_WEI = 10**6 * GAS_WEI
+NOTICE_SECONDS = 60
+"""All the notice that the host's own cancellation gives, so it also decides how soon a removal frees stakes."""
 PARAMETERS = Parameters(
     Profile.DEVNET,
     supply=50_000_000_000 * HYDRA_TOKEN.unit,  # near the most that the token allows, so that credits are never scarce
     # No phase is shorter than a home link needs to recover. A phase still ends as soon as the validator has voted.
     min_window=60,
-    # This is all the notice that the host's own cancellation gives, so it also decides how soon a removal frees stakes.
-    notice_seconds=60,
+    notice_seconds=NOTICE_SECONDS,
     max_duration=60 * 86_400,
     round_seconds=600,
     # The only validator would also judge an appeal, so a long period would merely delay everybody's pay.

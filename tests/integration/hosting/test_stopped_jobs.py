@@ -1,4 +1,4 @@
-"""A host ends a running job that holds a withdrawn item, and opens its owner's next job from the last checkpoint."""
+"""A host ends a job that holds a withdrawn item, and opens the next one. It also hastens the end of a canceled job."""
 
 import time
 from types import SimpleNamespace
@@ -6,13 +6,14 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from hydra_node import HydraError, JobRequest, TrainingOptions
+from hydra_node import HydraError, JobRequest, PaymentOptions, TrainingOptions
 from hydra_node.chain.bindings.events import Certified
 from hydra_node.collection import folder as collection_folder
 from hydra_node.hosting.ended_jobs.stopping import BATCH_SECONDS
 from hydra_node.hosting.upkeep import block_stores
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.roles.participant.stored_datasets import is_complete, stored_lineage
+from hydra_node.roles.sponsor.jobs.kept_models import load_kept_model
 from hydra_node.roles.sponsor.jobs.stopped import StopState, last_model_folder, load_stopped_job
 from hydra_node.session.node import WalletNode
 from hydra_node.system import supervisor
@@ -131,3 +132,39 @@ def test_a_job_goes_on_without_each_withdrawn_item_although_the_host_is_killed(
     third.cancel()
     wait_for(lambda: not last_model_folder(host.home, second.number).exists())
     assert load_stopped_job(host.home, third.number) is None
+
+
+def test_a_canceled_job_is_paid_and_kept_long_before_its_voting_window_has_passed(
+    group,  # noqa: F811
+    tmp_path,
+    monkeypatch,
+):
+    monkeypatch.setenv("HYDRA_BUSY_LIMIT", "1")
+    host, owner = group.host, group.host.owner
+    group.give("Ada", "Bola", "Chidi", until="revealed")
+    host.network.confirm_people()
+    group.review(3)
+    job = owner.create_job(
+        JobRequest(
+            model=str(save_model("whisper", tmp_path / "whisper")),
+            data="campaign:1",
+            training=TrainingOptions(steps=STEPS, batch=2, min_trainers=1),
+            payment=PaymentOptions(window=3600, duration=86_400),
+            early_stopping=False,
+        )
+    )
+    owner.volunteer.start(stake=5000)
+    reader = owner.session.reader
+    wait_for(lambda: reader.history.refresh() or len(reader.history.find(Certified, job_id=job.number)) > 3)
+
+    job.cancel()
+    notice = reader.escrow.job(job.number)
+    assert notice.work_end == notice.canceled_at + 3660
+    wait_for(lambda: reader.escrow.operator_deadline(job.number))
+    wait_for(lambda: reader.escrow.job(job.number).ended_at)
+
+    ended = job.status()
+    assert ended.certified_steps and ended.pay[0]["samples"] == 2 * ended.certified_steps
+    last = reader.history.latest(Certified, job_id=job.number)
+    assert last.timestamp + 120 <= reader.escrow.operator_deadline(job.number)
+    wait_for(lambda: load_kept_model(host.home, job.number))

@@ -52,6 +52,14 @@ def job_state(history: EventStore, job_id: int) -> Job:
     return _latest(history, JobUpdated, job_id).job
 
 
+def first_canceled_at(history: EventStore, job_id: int) -> int:
+    """Return the chain time at which a job was first canceled, or 0 if it was not.
+
+    The job's own `canceled_at` is that of its latest notice, which a hosted network's operator may have given later.
+    """
+    return next(filter(None, (each.job.canceled_at for each in history.find(JobUpdated, job_id=job_id))), 0)
+
+
 def training_terms(history: EventStore, job_id: int) -> TrainingTerms:
     """Return a training job's pay, stake and number of trainers, from the local events. Raises NoSuchJobError."""
     return _latest(history, TrainingOpened, job_id).terms

@@ -1,6 +1,7 @@
 """What a host does about the end of a training job: keep its owner's model, and erase any withdrawn data that it held.
 
 A running job that holds such data is ended first (`stopping`). If it is the owner's, a new job follows (`follow_up`).
+A canceled job is ended as soon as its last steps are certified (`idle_notice`).
 
 A job ends only when its last replay and accusation are decided. Until then its samples stay, or a trainer could escape
 an audit by withdrawing an item of the step on which it has cheated.
@@ -28,7 +29,7 @@ from hydra_node.datasets.lineage import Lineage
 from hydra_node.devnet.services import environment_for
 from hydra_node.errors import HydraError
 from hydra_node.hosting.cancellation import cancel_jobs
-from hydra_node.hosting.ended_jobs import stopping
+from hydra_node.hosting.ended_jobs import idle_notice, stopping
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import MemberBook
 from hydra_node.hosting.upkeep import block_stores
@@ -86,7 +87,11 @@ class EndedJobs:
 
     async def run(self) -> None:
         """Do all of that until canceled. A failure is logged, and the work is tried again."""
-        steps = {"stopping jobs with withdrawn items": self.stop, "erasing withdrawn items from datasets": self.erase}
+        steps = {
+            "stopping jobs with withdrawn items": self.stop,
+            "ending canceled jobs": self.cut_idle_notices,
+            "erasing withdrawn items from datasets": self.erase,
+        }
         async with in_background(self._use_checkpoints()):
             while True:
                 await asyncio.sleep(ERASING_SECONDS)
@@ -184,6 +189,12 @@ class EndedJobs:
                 stopping.record_stop(self._home, history, job.job_id, now, is_owners=self._is_owners(job))
                 cancel_jobs(self.client, self.operator, [job.job_id])
         stopping.clear_up(self._home, history)
+
+    def cut_idle_notices(self) -> None:
+        """Give the operator's short notice to the canceled jobs that have no more steps to certify. Blocking."""
+        idle = [job.job_id for job in self._training_jobs() if idle_notice.is_idle(self.client.history, job.job_id)]
+        if idle:
+            cancel_jobs(self.client, self.operator, idle)
 
     def _first_withdrawal(self, job: JobOpened, spec: TrainingSpec, stores: list[BlockStore]) -> int | None:
         """Return the Unix time at which the first of a job's items was withdrawn, or None if none was."""

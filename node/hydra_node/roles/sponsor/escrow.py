@@ -133,11 +133,14 @@ def describe_cancellation(client: ChainClient, job: Job, number: int, what_happe
 
     The message begins with `what_happened`, such as "canceled".
     """
-    earliest = format_timestamp(job.work_end + job.appeal_seconds)
-    text = f"{what_happened}; work shown by {format_timestamp(job.work_end)} is paid" + client.about_money(
-        ", and then the rest is refunded: "
-        f"soon after {earliest} unless somebody appeals, and at the latest after {format_timestamp(job.expiry)}"
-    )
+    if client.rpc.host_key is None:
+        earliest = format_timestamp(job.work_end + job.appeal_seconds)
+        text = (
+            f"{what_happened}; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded: "
+            f"soon after {earliest} unless somebody appeals, and at the latest after {format_timestamp(job.expiry)}"
+        )
+    else:
+        text = f"{what_happened}; the job ends a few minutes after the host has checked its last step"
     return Notice(text, Topic.CANCELED, job=number, details={"until_at": job.work_end})
 
 

@@ -12,7 +12,7 @@ from itertools import pairwise
 
 from hydra_node.chain.bindings.events import Certified
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.contracts.lifecycle import first_canceled_at
 from hydra_node.compute.engine.state import InvalidStateError, checkpoint_buffers
 from hydra_node.compute.engine.state_cache import StateCache
 from hydra_node.compute.inputs import open_program
@@ -143,7 +143,7 @@ class CheckpointChoice:
         """Return the steps before the `last` whose checkpoints a `CurveTracker` downloads while the job runs."""
         steps = set(range(spacing, last, spacing))
         history = self.client.history
-        if canceled_at := job_state(history, self.number).canceled_at:  # from then on, it takes each certified head
+        if canceled_at := first_canceled_at(history, self.number):  # from then on, it takes each certified head
             heads = history.find(Certified, job_id=self.number)
             earlier = sum(each.timestamp < canceled_at for each in heads)
             steps.update(each.certificate.step for each in heads[max(0, earlier - 1) :])

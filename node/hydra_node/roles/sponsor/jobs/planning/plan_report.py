@@ -89,8 +89,8 @@ def report_priced_plan(client: ChainClient, request: JobRequest, plan: JobPlan, 
         notice = timedelta(seconds=client.escrow.limits().notice_seconds + price.offer.window)
         lines["stopping"] = (
             f"this machine cancels the job after {PATIENCE} checkpoints without improvement, unless it is nearly "
-            f"done; all certified work is paid, and the refund waits for a notice of {notice} and for appeals"
-        )
+            "done; all certified work is paid"
+        ) + client.about_money(f", and the refund waits for a notice of {notice} and for appeals")
     return _report_plan(
         request,
         plan,
