@@ -1,6 +1,7 @@
 """A collection goes on while its sentences, its campaigns and its host's chain change."""
 
 import asyncio
+import contextlib
 import json
 import zipfile
 
@@ -129,6 +130,39 @@ def test_phones_find_a_collection_open_while_its_next_campaign_takes_over(group)
         while (wanted := items_wanted()) == before:
             session.get(f"{page}data/campaigns/1/admission").raise_for_status()
         assert wanted and wanted > before
+
+
+def test_clips_that_arrive_while_the_next_campaign_takes_over_are_all_scored(group):
+    """The phones send to a page that is held up, and so finds their uploads along with the change of campaigns."""
+    host, names = group.host, ("Ada", "Bola", "Chidi", "Dayo")
+    group.give(*names, until="revealed")
+    services = psutil.Process(host.network.status().pid).children()
+    [process] = (each for each in services if "hydra_node.hosting.page" in each.cmdline())
+
+    async def keep_sending(person, offered, first):
+        for index in range(first, first + 4):
+            clip = speak(index)
+            receipt = await person.submit(offered, encode_upload(offered, [{"audio": clip}], [index]))
+            group.thanked[receipt["commitment"]] = [audio.to_bytes(clip)]
+
+    async def send_during_takeover():
+        async with contextlib.AsyncExitStack() as stack:
+            people = [await stack.enter_async_context(ScriptedPerson.opening(group.links[name])) for name in names]
+            offered = await people[0].wait_for_campaign(1)
+            process.suspend()
+            try:
+                sending = asyncio.gather(*(keep_sending(each, offered, 10 + 4 * n) for n, each in enumerate(people)))
+                await asyncio.to_thread(host.owner.collection(1).reopen, items=2000)
+            finally:
+                process.resume()
+            await sending
+
+    asyncio.run(asyncio.wait_for(send_during_takeover(), PATIENCE_SECONDS))
+
+    assert host.owner.collection(1).summary().campaigns == (1, 2) and len(group.clips()) == 24
+    kept(group, 24)
+    rows = group.pull()
+    assert rows.keys() == group.clips() and "unscored" not in {row["review_result"] for row in rows.values()}
 
 
 def test_a_member_who_holds_the_budget_delays_nobody(tmp_path, sentences):
