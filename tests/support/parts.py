@@ -42,7 +42,9 @@ SUITES = (
     Suite("chain", ("tests/integration/chain", "tests/integration/devnet")),
     Suite("hosting", ("tests/integration/hosting", "tests/attacks/test_host.py")),
     Suite("network", ("tests/integration",)),
-    Suite("dashboard", ("tests/browser",)),
+    Suite("dashboard", ("tests/browser",), parts=2),
+    # Its two tabs, its trainer and its validator keep both cores busy.
+    Suite("speech", ("tests/browser/dashboard/test_speech_story.py",)),
     Suite("gateway", ("tests/browser/gateway", "tests/integration/gateway", "tests/integration/dashboard"), parts=2),
     Suite("faults", ("tests/faults",)),
     Suite("scoring", ("tests/unit/validator/scoring",)),

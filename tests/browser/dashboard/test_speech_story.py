@@ -31,6 +31,10 @@ SENTENCES = [f"{subject} {action} leo." for subject, action in itertools.product
 SPEAKERS = {"Amani": "m1", "Baraka <img src=x onerror=alert(1)>": "m3", "Chausiku": "f2"}
 CLIPS_EACH = 12
 TITLE = "Kiswahili <script>alert(1)</script>"
+MORE_STEPS = """seen => {
+    const steps = document.querySelector("#job-page progress[aria-label=Progress]")?.value;
+    return document.querySelector("#record") ? true : steps > seen && steps;
+}"""
 
 
 def start_collection(organizer: Organizer, folder: Path) -> str:
@@ -144,9 +148,16 @@ def train(organizer: Organizer, browser: Browser) -> None:
     organizer.check_view("training")
 
 
+def wait_for_the_model(page: Page) -> None:
+    """Wait for as long as the job makes progress, since a step takes several times as long on some processors."""
+    steps = 0
+    while not page.locator("#record").count():
+        steps = page.wait_for_function(MORE_STEPS, arg=steps, timeout=SLOW_MS, polling=1000).json_value()
+
+
 def use_the_result(organizer: Organizer, microphone: Microphone) -> None:
     page = organizer.page
-    page.locator("#record").wait_for(timeout=2 * SLOW_MS)
+    wait_for_the_model(page)
     organizer.sees("#job-outcome", "Character error of the untrained model")
     organizer.sees("#job-outcome .slices", re.compile("Amani|Baraka|Chausiku"))
     heard = try_by_speaking(organizer, microphone, "Mama anasoma leo.")
