@@ -93,7 +93,7 @@ class Topic(StrEnum):
     VOLUNTEER_STARTED = auto()  # details: pid, stake_wei
     # A sponsor
     CAMPAIGN_CREATED = auto()  # details: campaign, reward_wei, resumed
-    CANCELED = auto()  # details: until_at, the time until which work is still paid
+    CANCELED = auto()  # details: until_at, the latest time at which work can still be certified and paid
     JOB_CREATED = auto()  # details: reward_wei, and resumed, which is true if an equal request had opened the job
     JOB_SETTLED = auto()  # details: state, which is SETTLED or REFUNDED
     MODEL_PINNED = auto()  # the wallet's node has stored the trained parameters; details: cid

@@ -23,6 +23,7 @@ class ValidatorTopic(StrEnum):
     CERTIFIED = auto()  # details: steps, in all
     CONVICTED = auto()
     DECLINED = auto()
+    DRAINED = auto()  # the trainers have stopped, and all their steps are certified
     JUDGED = auto()  # an accusation was replayed
     MODEL_KEPT = auto()  # details: cid
     REPLAYED = auto()  # details: step, samples, whole, seconds

@@ -14,12 +14,14 @@ from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
 from hydra_node.chain.bindings.events import JobOpened
+from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.errors import HydraError
 from hydra_node.hosting.members import MemberBook
+from hydra_node.hosting.treasury import NOTICE_SECONDS
 
 if TYPE_CHECKING:
     from hydra_node.devnet.embedded.evm import EvmChain
@@ -37,6 +39,11 @@ def unended_jobs(history: EventStore, sponsor: str) -> list[JobOpened]:
     The result is as of the last refresh of `history`.
     """
     return [each for each in history.find(JobOpened, sponsor=sponsor) if not job_state(history, each.job_id).ended_at]
+
+
+def has_long_notice(job: Job, now: int) -> bool:
+    """Return whether a job is canceled, and would end sooner if the operator gave notice at the chain time `now`."""
+    return bool(job.canceled_at) and not job.ended_at and job.work_end > now + NOTICE_SECONDS
 
 
 def cancel_jobs(client: ChainClient, operator: Sender, numbers: Collection[int]) -> None:

@@ -216,7 +216,9 @@ class RunningHost:
         processes = [self._organizer_page.run(), *(each.run() for each in self._services.values())]
         processes.append(upkeep.keep_in_order(self._folder, client))
         processes.append(self._next_campaigns.run(client))
-        processes.append(EndedJobs(self._folder, client, lambda: self._book, funds.sender).run())
+        validator = self._services[HostService.VALIDATOR]
+        ended_jobs = EndedJobs(self._folder, client, lambda: self._book, funds.sender, lambda: validator.drained)
+        processes.append(ended_jobs.run())
         async with in_background(*processes, sleep.stay_awake_while_needed(self.producer.chain, client)):
             await cancellation.enforce_removals(self.producer.chain, lambda: self._book, client, funds.sender)
 

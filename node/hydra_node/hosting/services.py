@@ -207,10 +207,15 @@ class NextCampaigns:
 
 @dataclass
 class ServiceProcess(SupervisedProcess):
-    """The child process that runs the validator, or the web page for phones, of the hosted network in `folder`."""
+    """The child process that runs the validator, or the web page for phones, of the hosted network in `folder`.
+
+    Attributes:
+        drained: The training jobs whose trainers have stopped, and of which the validator has certified every step.
+    """
 
     folder: HostFolder
     service: HostService
+    drained: frozenset[int] = field(default=frozenset(), init=False)
     _has_started: bool = field(default=False, init=False)
     _unscorable: dict[int, tuple[str, float]] = field(default_factory=dict, init=False)  # why and since when
 
@@ -251,6 +256,8 @@ class ServiceProcess(SupervisedProcess):
                     self._unscorable.setdefault(campaign, (cause, time.monotonic()))
                 case {"event": "can_score", "job": int(campaign)}:
                     self._unscorable.pop(campaign, None)
+                case {"event": "drained", "job": int(job)}:
+                    self.drained |= {job}
 
     def _has_said_ready(self, _child: supervisor.Child) -> bool:
         return self._has_started

@@ -166,5 +166,5 @@ def test_a_canceled_job_is_paid_and_kept_long_before_its_voting_window_has_passe
     ended = job.status()
     assert ended.certified_steps and ended.pay[0]["samples"] == 2 * ended.certified_steps
     last = reader.history.latest(Certified, job_id=job.number)
-    assert last.timestamp + 120 <= reader.escrow.operator_deadline(job.number)
+    assert last.timestamp + 60 <= reader.escrow.operator_deadline(job.number)
     wait_for(lambda: load_kept_model(host.home, job.number))

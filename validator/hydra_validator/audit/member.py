@@ -201,6 +201,7 @@ class CommitteeMember:
         self._enrollment = JoinedTrainers()
         self._lottery = Lottery()
         self._position: _Position | None = None
+        self._is_drained = False
         self._refusals = deque[str](maxlen=64)  # the latest that were reported
 
     @property
@@ -464,6 +465,9 @@ class CommitteeMember:
         while True:
             await self._watch.next_update()
             self._observe()
+            if not self._is_drained and self._certifier.is_drained(time.monotonic()):
+                self._is_drained = True
+                self._report(Notice("", ValidatorTopic.DRAINED))  # on which a host ends a canceled job's notice
 
     def _observe(self) -> None:
         # The certified head is read first. If a seating arrives in between, the outdated part is then its link
@@ -510,6 +514,7 @@ class CommitteeMember:
             has_swarm=any(each.activity is PeerActivity.TRAINING or each.steps > checked for each in current),
             slashed=self._enrollment.slashed,
             is_drawing=self._lottery.is_drawing(self._enrollment, closes_at, self._watch.now),
+            have_all_answered=len(claims) == len(active),
         )
 
     def _peers(self) -> frozenset[str]:

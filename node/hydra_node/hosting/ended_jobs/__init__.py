@@ -1,7 +1,8 @@
 """What a host does about the end of a training job: keep its owner's model, and erase any withdrawn data that it held.
 
 A running job that holds such data is ended first (`stopping`). If it is the owner's, a new job follows (`follow_up`).
-A canceled job is ended as soon as its last steps are certified (`idle_notice`).
+A canceled job's notice lasts a voting window, which can be hours, so that its last steps can be certified. Once the
+validator has done that, the rest would only delay the pay and the model, so the host gives the operator's short notice.
 
 A job ends only when its last replay and accusation are decided. Until then its samples stay, or a trainer could escape
 an audit by withdrawing an item of the step on which it has cheated.
@@ -12,7 +13,7 @@ import contextlib
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -28,8 +29,8 @@ from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_publishe
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.devnet.services import environment_for
 from hydra_node.errors import HydraError
-from hydra_node.hosting.cancellation import cancel_jobs
-from hydra_node.hosting.ended_jobs import idle_notice, stopping
+from hydra_node.hosting.cancellation import cancel_jobs, has_long_notice
+from hydra_node.hosting.ended_jobs import stopping
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import MemberBook
 from hydra_node.hosting.upkeep import block_stores
@@ -70,12 +71,14 @@ class EndedJobs:
         client: Reads the chain.
         book: Returns the current list of members, which names the owner.
         operator: Sends transactions from the account that may cancel any job.
+        drained: Returns the jobs of which the validator has no more steps to certify.
     """
 
     folder: HostFolder
     client: ChainClient
     book: Callable[[], MemberBook]
     operator: Sender
+    drained: Callable[[], Container[int]] = frozenset
     _kept: set[int] = field(default_factory=set, init=False)
     _failures: Counter[tuple[str, int]] = field(default_factory=Counter, init=False)
     _retry_at: dict[tuple[str, int], float] = field(default_factory=dict, init=False)
@@ -192,8 +195,9 @@ class EndedJobs:
 
     def cut_idle_notices(self) -> None:
         """Give the operator's short notice to the canceled jobs that have no more steps to certify. Blocking."""
-        idle = [job.job_id for job in self._training_jobs() if idle_notice.is_idle(self.client.history, job.job_id)]
-        if idle:
+        history = self.client.history
+        drained = [job.job_id for job in self._training_jobs() if job.job_id in self.drained()]
+        if idle := [number for number in drained if has_long_notice(job_state(history, number), history.now)]:
             cancel_jobs(self.client, self.operator, idle)
 
     def _first_withdrawal(self, job: JobOpened, spec: TrainingSpec, stores: list[BlockStore]) -> int | None:

@@ -140,7 +140,7 @@ def describe_cancellation(client: ChainClient, job: Job, number: int, what_happe
             f"soon after {earliest} unless somebody appeals, and at the latest after {format_timestamp(job.expiry)}"
         )
     else:
-        text = f"{what_happened}; the job ends a few minutes after the host has checked its last step"
+        text = f"{what_happened}; the job ends once the host has checked its last steps"
     return Notice(text, Topic.CANCELED, job=number, details={"until_at": job.work_end})
 
 
