@@ -1,6 +1,7 @@
-"""Run a program, and count its asyncio tasks on request: `python watched_process.py MAILBOX MODULE ARGUMENTS...`.
+"""Run a program, and count its asyncio tasks on request: `python -P watched_process.py MAILBOX MODULE ARGUMENTS...`.
 
 A file named `question` in the folder MAILBOX is replaced by one named `answer`. Files also reach a process under Wine.
+Without `-P`, this folder's modules would hide those of the standard library.
 """
 
 import asyncio
@@ -25,7 +26,6 @@ def answer_questions(mailbox: Path) -> None:
 
 
 if __name__ == "__main__":
-    del sys.path[0]  # this folder, whose modules would hide others
     folder, *sys.argv = sys.argv[1:]
     threading.Thread(target=answer_questions, args=(Path(folder),), daemon=True).start()
     runpy.run_module(sys.argv[0], run_name="__main__")

@@ -69,7 +69,7 @@ def test_a_trainer_does_not_grow_from_job_to_job(linux: Path, join: Join, tmp_pa
     sponsor.volunteer.start(train=False)  # which leaves every job to the trainer on Windows
     folder = WalletNode(Client(Config.load(home=user.home)).session).folder
     trainer = Watched("the trainer", user.home, folder, tmp_path / "watched", is_under_wine=True)
-    launcher = (on_windows(WATCHER), on_windows(trainer.mailbox), "hydra_node")
+    launcher = ("-P", on_windows(WATCHER), on_windows(trainer.mailbox), "hydra_node")
     train = ("stake-and-train", "--follow", "--stake", "400", "--yes")
     with user.killed_after(*train, launcher=launcher) as output:
         threading.Thread(target=list, args=(output,), daemon=True).start()  # or a full pipe would block the trainer

@@ -61,7 +61,7 @@ def test_nodes_do_not_grow_from_job_to_job(home: Path, tmp_path: Path) -> None:
             client = Client(config, password=PASSWORD)
             sponsor.devnet.fund(client.create_wallet(), 1000)
             node = Watched(f"the {role}", config.home, WalletNode(client.session).folder, tmp_path / f"watched-{role}")
-            arguments = [sys.executable, str(WATCHER), str(node.mailbox), *command, "--yes"]
+            arguments = [sys.executable, "-P", str(WATCHER), str(node.mailbox), *command, "--yes"]
             environment = os.environ | config.environment() | {"HYDRA_PASSWORD": PASSWORD}
             child = supervisor.start(
                 node.name, arguments, tmp_path / f"{role}.log", environment=environment, outlives=False

@@ -78,7 +78,7 @@ class EndedJobs:
     client: ChainClient
     book: Callable[[], MemberBook]
     operator: Sender
-    drained: Callable[[], Container[int]] = frozenset
+    drained: Callable[[], Container[int]]
     _kept: set[int] = field(default_factory=set, init=False)
     _failures: Counter[tuple[str, int]] = field(default_factory=Counter, init=False)
     _retry_at: dict[tuple[str, int], float] = field(default_factory=dict, init=False)
