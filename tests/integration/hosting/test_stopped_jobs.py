@@ -17,9 +17,10 @@ from hydra_node.roles.sponsor.jobs.kept_models import load_kept_model
 from hydra_node.roles.sponsor.jobs.stopped import StopState, last_model_folder, load_stopped_job
 from hydra_node.session.node import WalletNode
 from hydra_node.system import supervisor
-from tests.integration.hosting.test_collections import group, sentences  # noqa: F401  fixtures
+from tests.integration.hosting.test_collections import group, sentences
 from tests.support.training.pretrained import save_model
 
+__all__ = ["group", "sentences"]  # fixtures
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
 STEPS = 2000
@@ -66,7 +67,7 @@ def open_members_job(host, member, request):
 
 
 def test_a_job_goes_on_without_each_withdrawn_item_although_the_host_is_killed(
-    group,  # noqa: F811
+    group,
     tmp_path,
     monkeypatch,
 ):
@@ -135,7 +136,7 @@ def test_a_job_goes_on_without_each_withdrawn_item_although_the_host_is_killed(
 
 
 def test_a_canceled_job_is_paid_and_kept_long_before_its_voting_window_has_passed(
-    group,  # noqa: F811
+    group,
     tmp_path,
     monkeypatch,
 ):
