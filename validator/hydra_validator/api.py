@@ -12,6 +12,7 @@ from hydra_node.events import Listener, Notice
 from hydra_node.p2p.node.peer import RELAY_SPEED, PeerOptions
 from hydra_node.protocol.access import require_reader
 from hydra_node.roles.participant.account import confirm_stake
+from hydra_node.roles.participant.own_host import own_collections
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.system import extras
@@ -103,7 +104,9 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
 
 
 def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
-    """Recompute the latest result of a job or campaign from public data. This needs no stake or wallet.
+    """Recompute the latest result of a job or campaign. This needs no stake or wallet.
+
+    On a hosted network, a campaign's result can be checked until one of its submissions is withdrawn.
 
     Args:
         client: The client whose chain and network to use.
@@ -118,12 +121,15 @@ def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
             training job needs no extra.
     """
     chain = client.session.reader
+    collections = own_collections(client.session.config.home, client.session.host_key)
+    collection = collections.get(job) if collections else None
 
     async def check(report: Listener) -> ResultChecked:
         async with WalletNode(client.session).ephemeral(chain) as host:
             await require_reader(host, chain, job)
-            event, opinion = await validator.verify(Services.create(host, chain, report, _checked_device(device)), job)
-        hint = "; peers delete training evidence when appeals end" if opinion is Opinion.UNKNOWN else ""
+            services = Services.create(host, chain, report, _checked_device(device))
+            event, opinion, cause = await validator.verify(services, job, collection)
+        hint = cause and f"; {cause}"
         checked = ResultChecked(
             f"the result of round {event.round} {opinion.value}{hint}",
             holds=opinion is Opinion.HOLDS,

@@ -4,12 +4,14 @@ import asyncio
 from dataclasses import dataclass
 from functools import partial
 from ipaddress import ip_address
+from typing import NamedTuple
 
 from hydra_node.chain.bindings.events import JobOpened, ResultProposed, RoundSettled
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.collection.folder import Collection
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.p2p.tasks import in_background
@@ -18,7 +20,9 @@ from hydra_node.protocol.campaigns.arrival_checks import serve_checks
 from hydra_node.protocol.jobs import peer_discovery, registration
 from hydra_node.session.recovery import Recovery
 from hydra_node.system import extras
+from hydra_node.system.terminal import pluralize
 from hydra_validator.campaign.arrival_checks import CheckLog
+from hydra_validator.campaign.collected import pack_collected, withdrawn_since_closing
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import funds, retention
 from hydra_validator.committee.agent import JobAgent
@@ -129,14 +133,27 @@ def judge_for(services: Services, job_id: int) -> Judge:
     return TrainingJudge(services, job_id)
 
 
-async def verify(services: Services, job_id: int) -> tuple[ResultProposed | RoundSettled, Opinion]:
-    """Recompute a job's latest result from public data, without a stake or a wallet.
+class Verdict(NamedTuple):
+    """What `verify` has found.
 
-    Returns:
-        The `ResultProposed` or `RoundSettled` event that carries the result, and this machine's opinion of the result.
+    Attributes:
+        event: The event that carries the result.
+        opinion: This machine's opinion of the result.
+        cause: Why the result could not be checked, or "".
+    """
+
+    event: ResultProposed | RoundSettled
+    opinion: Opinion
+    cause: str = ""
+
+
+async def verify(services: Services, job_id: int, collection: Collection | None = None) -> Verdict:
+    """Recompute a job's latest result, without a stake or a wallet.
+
+    Its inputs come from peers, or from the `collection` of a campaign that is hosted on this machine.
 
     Raises:
-        HydraError: No round has a result yet.
+        HydraError: No round has a result yet, or a file of the collection is damaged.
     """
     watch = services.watch
     history = watch.client.history
@@ -151,9 +168,19 @@ async def verify(services: Services, job_id: int) -> tuple[ResultProposed | Roun
         if not results:
             raise HydraError(f"job {job_id} has no result yet", remedy=f"see: hydra-node job show {job_id}")
         latest = max(results, key=lambda event: event.position())
+        was_settled = isinstance(latest, RoundSettled)
+        if was_settled and history.is_hosted and (erased := withdrawn_since_closing(history, job_id, collection)):
+            return Verdict(latest, Opinion.UNKNOWN, f"a withdrawal has erased {pluralize(len(erased), 'submission')}")
+        if collection:
+            await asyncio.to_thread(pack_collected, history, job_id, collection, services.host.ipfs)
         deadline = watch.now + max(MIN_CHECK_SECONDS, lifecycle.job_state(history, job_id).window)
         async with in_background(judge.run()):
             check = await judge.check(proposal_of(history, latest), deadline)
     # Backers need not serve inputs after appeals have ended.
-    final = watch.find(RoundSettled, vote_id=latest.vote_id)
-    return latest, Opinion.UNKNOWN if final and check is Opinion.WITHHELD else check
+    if check is Opinion.WITHHELD and watch.find(RoundSettled, vote_id=latest.vote_id):
+        check = Opinion.UNKNOWN
+    if check is not Opinion.UNKNOWN:
+        return Verdict(latest, check)
+    if isinstance(judge, CampaignJudge):
+        return Verdict(latest, check, "no peer provided some of its submissions, which are kept only for a time")
+    return Verdict(latest, check, "peers delete training evidence when appeals end")

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import hydra_validator
 from harness.scripted_person import PageRefusedError, ScriptedPerson, encode_upload, playing_seconds
 from hydra_node import CampaignRequest, Client, Config, HostedNetwork, HydraError
 from hydra_node.datasets import audio, items
@@ -174,6 +175,26 @@ def test_closing_loses_nothing_and_takes_no_more(group):
     rows = group.pull()
     assert rows.keys() == group.clips() and "unscored" not in {row["review_result"] for row in rows.values()}
     assert all(each.paid_wei for each in campaign.review().submissions())
+
+
+def test_the_owner_verifies_a_result_when_only_the_collection_has_the_clips(group):
+    host = group.host
+    ada, _bola = group.give("Ada", "Bola", until="revealed")
+    campaign = host.owner.campaign(1)
+    campaign.cancel()
+    campaign.wait()
+    wait_for(lambda: not any(holders(host.folder.path, clip) for clip in group.clips()))
+    assert hydra_validator.verify(host.owner, 1).holds
+    assert not holders(host.folder.path, group.thanked[ada][0])
+
+    group.ask("Ada", "/data/withdrawals", {}, campaign=1, commitment=ada)
+    checked = hydra_validator.verify(host.owner, 1)
+    assert not (checked.holds or checked.warrants_appeal)
+    assert checked.message.endswith("could not be checked; a withdrawal has erased 1 submission")
+    wait_for(lambda: not holders(host.home, group.thanked[ada][0]))
+
+    host.folder.collections.get(1).undo_withdrawal(1)
+    assert hydra_validator.verify(host.owner, 1).holds
 
 
 def test_a_campaign_without_a_result_keeps_its_clips_and_says_which_nobody_scored(group):

@@ -104,7 +104,7 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
         await eventually(lambda: not secrets.pending("ballot-"), "the deletion of the ballot")
         await asyncio.to_thread(restart_with_stale_secret, honest[0], data, lambda: secrets.put(key, secret))
         await eventually(lambda: not secrets.pending("ballot-"), "the deletion of the stale ballot", monitor=honest[0])
-        assert (await verify(Services.create(host, sponsor_client, quiet), campaign))[1] is Opinion.HOLDS
+        assert (await verify(Services.create(host, sponsor_client, quiet), campaign)).opinion is Opinion.HOLDS
     # The sponsor and contributors are offline, so the validators must serve the data.
     await fetch_inputs(world, honest[0], campaign)
     assert [validator.stop() for validator in honest] == [130, 130]
