@@ -61,7 +61,6 @@ class TrainerView:
         has_swarm: Whether any trainer claims to be training in the current launch, or to hold unchecked steps.
         slashed: The trainers whose stake a final round has taken.
         is_drawing: Whether the order of the trainers for the first launch is still to be drawn.
-        have_all_answered: Whether every trainer with a seat answers this member, so that `has_swarm` covers them all.
     """
 
     active: Mapping[str, int]
@@ -69,7 +68,6 @@ class TrainerView:
     has_swarm: bool = False
     slashed: frozenset[str] = frozenset()
     is_drawing: bool = False
-    have_all_answered: bool = False
 
 
 class Certifier:
@@ -224,17 +222,10 @@ class Certifier:
             self._target = self._choose_target(now)
         return self._target
 
-    def is_drained(self, now: float) -> bool:
-        """Return whether the trainers have had to stop, and no step of theirs is left to check or to certify.
-
-        A trainer that does not answer may hold more steps. It gets as long as a running job waits before a restart,
-        which would drop those steps too.
-        """
-        is_busy = self.is_loading or self.is_checking or self._is_behind or not self.is_on_head
-        if not self.is_closing or is_busy or self._tip > self.head.step or self.trainers.has_swarm:
-            return False
-        heard_at = max(self._moved_at, self._checked_at, self._swarm_seen_at)
-        return self.trainers.have_all_answered or now >= heard_at + self._stall_seconds
+    @property
+    def is_all_certified(self) -> bool:
+        """Whether the last step that this member has checked, or is checking, is certified on chain."""
+        return self.is_on_head and self._tip == self.head.step and not self.is_checking
 
     def _choose_target(self, now: float) -> int | None:
         tip = self._signable_tip

@@ -44,6 +44,7 @@ from hydra_node.system.sandbox.process import SandboxFailedError
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog, ReplaySampler
 from hydra_validator.audit.certifier import Certifier, CheckedPosition, TrainerView
+from hydra_validator.audit.draining import FinalClaims
 from hydra_validator.audit.job_resources import JobResources
 from hydra_validator.audit.moves import MoveProposer
 from hydra_validator.audit.replayer import RETRY_SECONDS, Replayer, work_of
@@ -201,7 +202,8 @@ class CommitteeMember:
         self._enrollment = JoinedTrainers()
         self._lottery = Lottery()
         self._position: _Position | None = None
-        self._is_drained = False
+        self._lead_steps = LEAD_SEGMENTS * timing.segment_steps
+        self._final_claims = FinalClaims(self._lead_steps)
         self._refusals = deque[str](maxlen=64)  # the latest that were reported
 
     @property
@@ -209,6 +211,15 @@ class CommitteeMember:
         """Whether this member has drawn replays from every certified step that it can get, and has finished them."""
         has_followed = self._missed.step >= self._head().step
         return has_followed and self._replayer.is_idle
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether the trainers have had to stop, and nothing of their work is left to check, certify or replay."""
+        position, certifier = self._position, self._certifier
+        if position is None or position.rereads_journal or not (certifier.is_closing and certifier.is_all_certified):
+            return False
+        head = certifier.head
+        return self.has_finished and self._final_claims.end_at(head.launch, head.step, self._enrollment)
 
     @property
     def evidence(self) -> set[str]:
@@ -388,9 +399,8 @@ class CommitteeMember:
         """Run `Follower.check` in the job's sandbox."""
         # The signers of a stored or certified step had stake when it was first checked.
         was_checked = offer.is_stored or number < self._certifier.head.step
-        lead_steps = LEAD_SEGMENTS * self._certifier.timing.segment_steps
         enrollment = self._enrollment
-        trainers = frozenset(enrollment.wallets) if was_checked else enrollment.workers_of(number, lead_steps)
+        trainers = frozenset(enrollment.wallets) if was_checked else enrollment.workers_of(number, self._lead_steps)
         floor, keep = self._needed_states()
         call = partial(sandboxed.check, self._resources.settings, offer, trainers, save_as, floor=floor, keep=keep)
         self._certifier.is_checking = True
@@ -462,11 +472,12 @@ class CommitteeMember:
 
     async def _keep_observing(self) -> None:
         """Keep the certifier's view current, even while a transaction of `_move_head` is pending."""
+        was_drained = False
         while True:
             await self._watch.next_update()
             self._observe()
-            if not self._is_drained and self._certifier.is_drained(time.monotonic()):
-                self._is_drained = True
+            if not was_drained and self.is_drained:
+                was_drained = True
                 self._report(Notice("", ValidatorTopic.DRAINED))  # on which a host ends a canceled job's notice
 
     def _observe(self) -> None:
@@ -476,6 +487,8 @@ class CommitteeMember:
         self._enrollment = enrollment_of(self._client, self._job_id)
         self._candidates = candidates(self._history, self._enrollment, self._certifier.timing.terms.stake)
         self._certifier.is_closing = not seconds_left(job_state(self._history, self._job_id), self._watch.now)
+        if self._certifier.is_closing:
+            self._final_claims.on_statuses(self._sources.statuses)
         self._backlog.is_judging = self._resources.is_judging
         self._certifier.on_trainers(self._trainers(), time.monotonic())
         self._seats.observe(self._seat_view(), time.monotonic())
@@ -514,7 +527,6 @@ class CommitteeMember:
             has_swarm=any(each.activity is PeerActivity.TRAINING or each.steps > checked for each in current),
             slashed=self._enrollment.slashed,
             is_drawing=self._lottery.is_drawing(self._enrollment, closes_at, self._watch.now),
-            have_all_answered=len(claims) == len(active),
         )
 
     def _peers(self) -> frozenset[str]:

@@ -333,37 +333,9 @@ def test_hiding_avoids_no_turn_and_an_absent_trainers_turn_is_short() -> None:
     assert rosters == list("cacbcc")
 
 
-STOPPED = replace(TRAINING, has_swarm=False, have_all_answered=True)
-
-
-def closing(trainers, checked=3, certified_steps=3):
-    """Return a member of a canceled job, which has last heard of a swarm at the time 0."""
+@pytest.mark.parametrize(("checked", "is_checking"), [(2, False), (3, False), (3, True), (4, False)])
+def test_all_is_certified_only_when_the_members_checks_end_at_the_head(checked, is_checking):
     certifier = following(checked)
-    if certified_steps:
-        certifier.on_head(certified(certifier.head, certified_steps), 0)
-    certifier.is_closing = True
-    certifier.on_trainers(trainers, 1)
-    return certifier
-
-
-def test_a_canceled_job_is_drained_once_every_step_of_its_trainers_is_certified():
-    assert closing(STOPPED).is_drained(1) and closing(STOPPED, checked=0, certified_steps=0).is_drained(1)
-    much_later = 100 * STALL
-    assert not closing(replace(STOPPED, has_swarm=True)).is_drained(much_later)
-    assert not closing(STOPPED, checked=4).is_drained(much_later)
-    assert not closing(STOPPED, certified_steps=0).is_drained(much_later)
-    assert not closing(STOPPED, checked=2).is_drained(much_later)
-
-
-@pytest.mark.parametrize(("state", "value"), [("is_closing", False), ("is_loading", True), ("is_checking", True)])
-def test_a_job_is_not_drained_while_it_runs_or_its_validator_is_busy(state, value):
-    certifier = closing(STOPPED)
-    setattr(certifier, state, value)
-    assert not certifier.is_drained(100 * STALL)
-
-
-def test_trainers_that_cannot_be_reached_keep_their_steps_for_as_long_as_in_a_running_job():
-    certifier = closing(TRAINING)
-    certifier.on_trainers(TRAINING, 50)
-    certifier.on_trainers(TrainerView(JOINED), 51)
-    assert not certifier.is_drained(49 + STALL) and certifier.is_drained(50 + STALL)
+    certifier.on_head(certified(certifier.head, 3), 0)
+    certifier.is_checking = is_checking
+    assert certifier.is_all_certified == (checked == 3 and not is_checking)

@@ -22,7 +22,7 @@ from hydra_validator.committee.scheduler import SandboxScheduler
 from tests.support.sandbox import crash_in, forget_job
 from tests.support.validator.members import timing_of
 from tests.support.validator.recorded_job import JOB_ID, RecordedJob
-from tests.support.validator.scripted_swarm import ANN, EVE, negated, wallet_of
+from tests.support.validator.scripted_swarm import ANN, EVE, PEERS, negated, wallet_of
 
 
 async def follow(job: RecordedJob, audit_rate: float = 0.0) -> CommitteeMember:
@@ -147,3 +147,29 @@ async def test_a_false_step_is_not_certified_once_its_culprit_is_slashed(
     job.history.emit(TrainerBanned, job_id=JOB_ID, trainer=wallet_of(EVE), slashed=1000)
     started._observe()
     assert started._certifier.certifiable(1) is None
+
+
+async def test_a_canceled_job_is_drained_only_after_the_members_own_journal_and_replays(
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    swarm = job.restart()
+    step = swarm.step()
+    sources = job.resources.sources
+    sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, 1)
+    monkeypatch.setattr(sources, "read_step", AsyncMock(return_value=(list(step.views), step.entry)))
+    await follow(job, audit_rate=0.999999)
+
+    # All machines restart during the notice, so only the member's journal has the step.
+    monkeypatch.setattr(member, "seconds_left", lambda *_: 0)
+    sources.statuses.update(dict.fromkeys(PEERS, JournalStatus()))
+    started = await follow(job, audit_rate=0.999999)
+    assert started._certifier.certifiable(1) and not started.is_drained
+
+    job.certify(swarm, [step])
+    started._certifier.on_head(replace(certified_head_of(job.history, JOB_ID), link=b"moved"), 0)
+    await started._advance()
+    assert not started.is_drained, "a replay is waiting"
+    while await started._replayer.replay_next():
+        pass
+    assert started.is_drained
+    assert await started._resume() and not started.is_drained, "the journal may have more"
