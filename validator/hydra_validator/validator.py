@@ -22,7 +22,7 @@ from hydra_node.session.recovery import Recovery
 from hydra_node.system import extras
 from hydra_node.system.terminal import pluralize
 from hydra_validator.campaign.arrival_checks import CheckLog
-from hydra_validator.campaign.collected import pack_collected, withdrawn_since_closing
+from hydra_validator.campaign.collected import count_erased, pack_collected
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import funds, retention
 from hydra_validator.committee.agent import JobAgent
@@ -168,19 +168,24 @@ async def verify(services: Services, job_id: int, collection: Collection | None 
         if not results:
             raise HydraError(f"job {job_id} has no result yet", remedy=f"see: hydra-node job show {job_id}")
         latest = max(results, key=lambda event: event.position())
-        was_settled = isinstance(latest, RoundSettled)
-        if was_settled and history.is_hosted and (erased := withdrawn_since_closing(history, job_id, collection)):
-            return Verdict(latest, Opinion.UNKNOWN, f"a withdrawal has erased {pluralize(len(erased), 'submission')}")
-        if collection:
-            await asyncio.to_thread(pack_collected, history, job_id, collection, services.host.ipfs)
-        deadline = watch.now + max(MIN_CHECK_SECONDS, lifecycle.job_state(history, job_id).window)
-        async with in_background(judge.run()):
-            check = await judge.check(proposal_of(history, latest), deadline)
+        proposal = proposal_of(history, latest)
+        # Only these are packed: one that the vote could not get would otherwise seem to have been censored.
+        scored = judge.inputs_of(proposal) if isinstance(judge, CampaignJudge) and history.is_hosted else frozenset()
+        if isinstance(latest, RoundSettled) and count_erased(scored, history, collection):
+            check = Opinion.UNKNOWN
+        else:
+            if collection:
+                await asyncio.to_thread(pack_collected, scored, collection, services.host.ipfs)
+            deadline = watch.now + max(MIN_CHECK_SECONDS, lifecycle.job_state(history, job_id).window)
+            async with in_background(judge.run()):
+                check = await judge.check(proposal, deadline)
     # Backers need not serve inputs after appeals have ended.
     if check is Opinion.WITHHELD and watch.find(RoundSettled, vote_id=latest.vote_id):
         check = Opinion.UNKNOWN
     if check is not Opinion.UNKNOWN:
         return Verdict(latest, check)
+    if erased := count_erased(scored, history, collection):
+        return Verdict(latest, check, f"a withdrawal has erased {pluralize(erased, 'submission')}")
     if isinstance(judge, CampaignJudge):
         return Verdict(latest, check, "no peer provided some of its submissions, which are kept only for a time")
     return Verdict(latest, check, "peers delete training evidence when appeals end")

@@ -1,13 +1,15 @@
 """A host erases what was withdrawn wherever it has copied it, and nothing that it still needs."""
 
+from unittest.mock import MagicMock
+
 import pytest
 
 from hydra_node.collection import record
-from hydra_node.collection.entries import Terms
+from hydra_node.collection.entries import Submitted, Terms
 from hydra_node.datasets import items
 from hydra_node.datasets.lineage import Lineage, RowOrigin
 from hydra_node.hosting.folder import HostFolder
-from hydra_node.hosting.upkeep import erase_withdrawn, tidy_collections
+from hydra_node.hosting.upkeep import erase_withdrawn, release_scored, tidy_collections
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.identity import Identity
@@ -51,6 +53,20 @@ def test_withdrawn_blocks_stay_only_while_a_vote_may_need_them(folder, tmp_path,
     collection.withdraw([collection.receive([item], "eve", str(cid), b"1").number])
     erase_withdrawn(folder, lambda _campaign: reason == "being scored")
     assert store.has(cid) == (reason != "none")
+
+
+@pytest.mark.parametrize("is_malformed", [False, True])
+def test_a_scored_payload_is_released_only_if_the_collection_can_pack_it_again(folder, is_malformed):
+    collection = create(folder.path)
+    found = [recording("given"), b"no item" if is_malformed else recording("also given")]
+    data, store = items.pack(found), BlockStore(folder.path / "validator/nodes/a/b/store")
+    cid = Cid.of(Multicodec.RAW, data)
+    store.put(cid, data)
+    store.pin(cid)
+    upload = collection.receive(found, "eve", str(cid), b"1")
+    collection.record(lambda _: [Submitted(upload=upload.number, submission=1 << 32 | 1)])
+    release_scored(folder, MagicMock(latest=MagicMock(return_value=None)), set())
+    assert store.has(cid) == is_malformed
 
 
 def test_an_empty_record_or_a_stray_folder_stops_nothing(folder):

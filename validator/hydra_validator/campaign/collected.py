@@ -1,29 +1,32 @@
 """Pack a hosted campaign's submissions again from its collection, which alone keeps them once they are scored."""
 
+from collections.abc import Iterable
+
 from hydra_node.chain.bindings.events import Revoked
 from hydra_node.chain.events.store import EventStore
+from hydra_node.collection.files import DamagedFileError
 from hydra_node.collection.folder import Collection
 from hydra_node.datasets import items
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_validator.campaign.payloads import Reveal, reveals_of
+from hydra_validator.campaign.payloads import Reveal
 
 
-def pack_collected(history: EventStore, campaign: int, collection: Collection, ipfs: IpfsClient) -> None:
-    """Add to `ipfs` the payload of each of a campaign's submissions that its `collection` still has. Blocking.
+def pack_collected(submissions: Iterable[Reveal], collection: Collection, ipfs: IpfsClient) -> None:
+    """Add to `ipfs` the payload of each of some submissions that a `collection` still has. Blocking.
 
     Raises:
         DamagedFileError: The file of an item is missing or damaged.
     """
-    state = collection.state
-    for payload in {reveal.cid for reveal in reveals_of(history, campaign)}:
-        if uploads := state.with_payload(payload):
-            ipfs.add(items.pack(list(map(collection.read, uploads[0].rows))))
+    for payload in {each.cid for each in submissions}:
+        for upload in collection.state.with_payload(payload)[:1]:
+            try:
+                ipfs.add(items.pack(list(map(collection.read, upload.rows))))
+            except DamagedFileError:
+                if not collection.state.uploads[upload.number].withdrawn:  # or its files have been taken out just now
+                    raise
 
 
-def withdrawn_since_closing(history: EventStore, campaign: int, collection: Collection | None) -> list[Reveal]:
-    """Return the submissions that a campaign has scored although they are withdrawn by now.
-
-    One that its `collection` has again, because the withdrawal was undone, is left out.
-    """
-    revoked = (each for each in reveals_of(history, campaign) if history.latest(Revoked, submission_id=each.id))
-    return [each for each in revoked if not (collection and collection.state.with_payload(each.cid))]
+def count_erased(submissions: Iterable[Reveal], history: EventStore, collection: Collection | None) -> int:
+    """Return how many of some scored submissions are withdrawn, apart from those that a `collection` has again."""
+    revoked = (each for each in submissions if history.latest(Revoked, submission_id=each.id))
+    return sum(not (collection and collection.state.with_payload(each.cid)) for each in revoked)

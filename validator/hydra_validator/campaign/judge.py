@@ -267,6 +267,10 @@ class CampaignJudge(Judge):
         # An appeal costs twice the fee, so omitting less than that is not worth one.
         return Opinion.CENSORED if omitted > 2 * self.job.validator_fee else Opinion.HOLDS
 
+    def inputs_of(self, proposal: ProposedResult) -> frozenset[Reveal]:
+        """Return the submissions from which a result was computed, which are those that its vote has not left out."""
+        return self._included(proposal.inputs)
+
     # Inputs
 
     def _is_member(self) -> bool:
