@@ -10,7 +10,7 @@ from hydra_node.models.options import TrainingOptions
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.planning.plan import DEFAULT_AUDIT_RATE, JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
-from hydra_node.system import filesystem
+from hydra_node.system.scratch import temporary_folder
 
 
 def plan_request(ipfs: IpfsClient, **fields) -> JobPlan:
@@ -22,7 +22,7 @@ def plan_request(ipfs: IpfsClient, **fields) -> JobPlan:
 
 def store_and_check(ipfs: IpfsClient, draft: Draft, options: TrainingOptions) -> tuple[TrainingSpec, GradientCheck]:
     """Compile and store a draft. Unlike a plan, this measures nothing, and leaves the first gradient unknown."""
-    with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
+    with temporary_folder() as folder:
         program, check, _ = compile_draft(ipfs, draft, options, folder, lambda _: None)
         cid = ipfs.add(folder)
     parts = {"program": str(cid), "first_gradient": UNKNOWN_DIGEST, "audit_rate": DEFAULT_AUDIT_RATE}

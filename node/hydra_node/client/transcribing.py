@@ -13,8 +13,9 @@ from hydra_node.client.jobs import Job
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Notice, Topic
 from hydra_node.session.operation import report_if_canceled
-from hydra_node.system import extras, filesystem, power
+from hydra_node.system import extras, power
 from hydra_node.system.options import require_type
+from hydra_node.system.scratch import temporary_folder
 from hydra_node.transcription import TranscriptFormat
 
 if TYPE_CHECKING:
@@ -76,7 +77,7 @@ def model_folder(model: Job | str | Path, stack: ExitStack) -> Callable[[], Path
     def folder() -> Path:
         if isinstance(model, str | Path):
             return Path(model).expanduser()
-        export = stack.enter_context(filesystem.scratch_folder("hydra-", filesystem.folder_on_disk())) / "model"
+        export = stack.enter_context(temporary_folder()) / "model"
         model.export(export)
         return export
 

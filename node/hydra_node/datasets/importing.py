@@ -17,7 +17,7 @@ from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.system import filesystem
+from hydra_node.system.scratch import temporary_folder
 
 _FILE_CID = r"Qm[1-9A-HJ-NP-Za-km-z]{44}|baf(?:yb|kr)ei[a-z2-7]{52}"
 _IPFS_PATH = re.compile(rf"(?:/ipfs/|ipfs:/+)?({_FILE_CID})(/.*)?")
@@ -60,7 +60,7 @@ def scan(
             yield table
         return
     data = sharded.open_dataset(ipfs, cid)
-    with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
+    with temporary_folder() as folder:
         file = folder / f"{cid}.parquet"
         write_rows(data, range(len(data)), file, added={}, as_text=())
         with open_table(

@@ -44,7 +44,7 @@ from hydra_node.datasets.lineage import DataTerms, Lineage
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.system import filesystem
+from hydra_node.system.scratch import temporary_folder
 
 if TYPE_CHECKING:
     from hydra_node.datasets.parquet import ParquetShard
@@ -335,7 +335,7 @@ def _encode_parts(rows: Any) -> Iterator[tuple[bytes, int]]:
 
 def _add_partition(ipfs: IpfsClient, shards: Iterable[tuple[bytes, int]]) -> _Partition | None:
     rows = nbytes = 0
-    with filesystem.scratch_folder("hydra-shards-") as folder:
+    with temporary_folder() as folder:
         for data, count in shards:
             rows += count
             nbytes += Path(folder, f"{rows:08}.parquet").write_bytes(data)

@@ -20,6 +20,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.roles.participant.withdrawals import withdrawn_from
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.rounds import running_campaigns
+from hydra_node.system import scratch
 
 INTERVAL_SECONDS = 10.0
 _SERVICES_STORES = "*/nodes/*/*/store"
@@ -89,7 +90,8 @@ def release_scored(folder: HostFolder, history: EventStore, released: set[str]) 
         is_owners = all(each.sponsor == owner for each in collection.state.rounds)
         running = running_campaigns(history, collection)
         for upload in collection.uploads():
-            is_done = is_owners and upload.submitted and not upload.awaits_result(running)
+            is_kept = is_owners and None not in upload.rows  # a collection does not keep a malformed item
+            is_done = is_kept and upload.submitted and not upload.awaits_result(running)
             (done if is_done else needed).add(upload.received.payload)
         if examples := collection.state.examples:
             needed.add(examples.payload)
@@ -115,6 +117,7 @@ async def keep_in_order(folder: HostFolder, client: ChainClient) -> None:
         partial(tidy_collections, folder),
         partial(erase_withdrawn, folder, partial(awaits_scores, client)),
         partial(release_scored, folder, history, set()),
+        scratch.delete_abandoned,  # a killed command may have left copies there, which no withdrawal would reach
     )
     while True:
         for step in steps:

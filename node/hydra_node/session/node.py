@@ -31,6 +31,7 @@ from hydra_node.session.recovery import Recovery
 from hydra_node.session.registry import Rank, Registration, processes, register
 from hydra_node.session.session import Session
 from hydra_node.system import filesystem, terminal
+from hydra_node.system.scratch import temporary_folder
 
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
@@ -176,7 +177,7 @@ class WalletNode:
     @contextlib.asynccontextmanager
     async def ephemeral(self, client: ChainClient | None = None) -> AsyncIterator[Host]:
         """Run a temporary peer with a temporary block store, to fetch documents without keeping them."""
-        with filesystem.scratch_folder("hydra-") as folder:
+        with temporary_folder() as folder:
             async with self._with(data_dir=folder, listen="").guest(client) as host:
                 yield host
 

@@ -19,7 +19,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Note, Notice
 from hydra_node.models.speech.alignment import Word
 from hydra_node.models.speech.recognizers import Drafter, load_drafter
-from hydra_node.system import filesystem
+from hydra_node.system.scratch import temporary_folder
 from hydra_node.system.terminal import pluralize
 
 ANSWER_SECONDS = 600.0
@@ -35,7 +35,7 @@ class DraftingActor:
         import torch
 
         torch.set_num_threads(1)
-        with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
+        with temporary_folder() as folder:
             for name, content in files.items():
                 (folder / name).write_bytes(ray.get(content))
             self._drafter = load_drafter(folder)

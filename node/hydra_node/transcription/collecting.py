@@ -33,6 +33,7 @@ from hydra_node.models.exported.ctc_decoding import is_steady
 from hydra_node.models.exported.recognizer import RATE, split_at_pauses
 from hydra_node.models.speech.recognizers import Drafter
 from hydra_node.system import filesystem
+from hydra_node.system.scratch import temporary_folder
 from hydra_node.system.terminal import pluralize
 from hydra_node.transcription import TranscriptFormat, Utterance
 from hydra_node.transcription.archive import clock, running_model
@@ -75,7 +76,7 @@ def check_archive(path: Path, tiers: Sequence[str], report: Listener) -> None:
     """
     if path.is_file() and format_of(path) in TABLES:
         return
-    with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as scratch:
+    with temporary_folder() as scratch:
         notes: list[object] = []
         sources = _find_sources([_unpacked(path, scratch)], tiers, notes.append)
         if not sources:
@@ -95,7 +96,7 @@ def add_recordings(
         InvalidDataError: There is no recording, or none can be read. One among others is only named in a warning.
     """
     before = len(collection.state.texts.archive_clips())
-    with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as scratch:
+    with temporary_folder() as scratch:
         unpacked = [_unpacked(each, scratch) for each in paths]
         plain = [each for each in unpacked if not _add_table(collection, each, scratch, report)]
         sources = _find_sources(plain, tiers, report) if plain else []

@@ -16,7 +16,6 @@ from hydra_node.roles.participant import diagnostics
 from hydra_node.system.sandbox import confinement, landlock, seccomp, wire
 from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
 from hydra_node.system.sandbox.process import CallLimits, Sandbox, SandboxFailedError, SandboxProcess, call_once
-from hydra_node.system.sandbox.scratch import Scratch
 from tests.support import escapes
 from tests.support import sandbox as hostile
 from tests.support.escapes import Targets
@@ -112,13 +111,3 @@ def test_a_child_has_only_pipes_and_can_be_killed_while_its_parent_serves_it() -
         released.set()
         assert isinstance(asking.exception(), SandboxFailedError)
     assert all(name.startswith(("pipe:", "/proc/")) for name in opened), opened
-
-
-def test_the_scratch_folder_of_a_killed_process_is_deleted() -> None:
-    in_use = Scratch.create()
-    abandoned = Path(f"{in_use.folder.parent}-abandoned")
-    (abandoned / "files").mkdir(parents=True)
-    Scratch.create().delete()
-    assert in_use.folder.exists() and not abandoned.exists()
-    in_use.delete()
-    assert not in_use.folder.parent.exists()

@@ -33,7 +33,8 @@ from hydra_node.system.filesystem import private_directory
 from hydra_node.system.processes import KILL, WAKE_SECONDS, spawn
 from hydra_node.system.sandbox import confinement, wire
 from hydra_node.system.sandbox.confinement import EMPTY_GRANT, SandboxGrant
-from hydra_node.system.sandbox.scratch import Scratch
+from hydra_node.system.sandbox.kernel_cache import copy_kernels
+from hydra_node.system.scratch import Scratch
 
 POLL_SECONDS = 0.05
 STUCK_SECONDS = 1800.0  # without any use of the CPU
@@ -167,7 +168,7 @@ class SandboxProcess:
                 raise SandboxFailedError(f"its process ended with status {self.process.returncode}")
             if not self._has_kernels:
                 with _starting():
-                    self._scratch.add_kernels(kernels)
+                    copy_kernels(kernels, self._scratch.folder)
                 self._has_kernels = True
             answered = threading.Event()
             watching = self.threads.submit(self._watch, limits, answered)

@@ -48,7 +48,7 @@ from hydra_node.datasets.readers.table.sampling import Reservoir
 from hydra_node.datasets.readers.table.screening import PersonalDataScan
 from hydra_node.datasets.readers.table.selection import RowSelection
 from hydra_node.datasets.spelling import distinct_names, find_name, spelling_key
-from hydra_node.system import filesystem
+from hydra_node.system.scratch import temporary_folder
 
 MAX_IMAGE_SIDE = 128
 """Limit on the default size of images for campaigns and built-in models. Datasets keep the original files."""
@@ -81,7 +81,7 @@ def open_table(
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
     """
-    with filesystem.scratch_folder("hydra-data-", filesystem.folder_on_disk()) as scratch:
+    with temporary_folder() as scratch:
         # Both passes make the same observations. The cache reports each only once.
         opened = open_source(os.fspath(source), options, scratch.resolve(), cache(report))
         with closing(opened):

@@ -24,7 +24,7 @@ from hydra_node.roles.sponsor.campaigns.review.screening import NO_MODEL, Screen
 from hydra_node.roles.sponsor.campaigns.review.submissions import IN_DATASET, apply_review
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
-from hydra_node.system import filesystem
+from hydra_node.system.scratch import temporary_folder
 from hydra_node.system.terminal import pluralize
 
 
@@ -39,7 +39,7 @@ async def read_collection(session: Session, report: Listener, collection: Collec
         CampaignFailedError: No item is kept.
     """
     terms = collection.terms
-    with filesystem.scratch_folder("hydra-") as scratch:
+    with temporary_folder() as scratch:
         ledger = ReviewLedger(scratch / "index.sqlite")
         delivery = Delivery.of(collection, terms.sponsor, scratch)
         await asyncio.to_thread(indexing.index, ledger, collection, running=())
@@ -99,7 +99,7 @@ async def store_transcribed(
 
 def count_kept(collection: Collection) -> int:
     """Return how many items of a collection are neither withdrawn nor left out by its review."""
-    with filesystem.scratch_folder("hydra-") as scratch:
+    with temporary_folder() as scratch:
         ledger = ReviewLedger(scratch / "index.sqlite")
         indexing.index(ledger, collection, running=())
         return int(ledger.read("SELECT count(*) FROM reviewed WHERE state IN (?, ?)", *IN_DATASET)[0][0])

@@ -42,6 +42,7 @@ from hydra_node.roles.sponsor.jobs.kept_models import load_kept_model, model_fol
 from hydra_node.roles.sponsor.jobs.kept_texts import KeptTexts, load_texts
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, read_trained
 from hydra_node.system import filesystem
+from hydra_node.system.scratch import temporary_folder
 
 if TYPE_CHECKING:
     from hydra_node.evaluation.comparison import Contender
@@ -356,5 +357,5 @@ def open_candidates(
     The baseline is a simple model that needs no training job. Both models are built in a temporary folder, which is
     deleted on exit. `ExportCandidates` describes the arguments.
     """
-    with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as scratch:
+    with temporary_folder() as scratch:
         yield ExportCandidates(ipfs, trained, scratch, home, wants_trained, pseudonyms or Pseudonyms(home))

@@ -41,8 +41,8 @@ from hydra_node.roles.sponsor.jobs.validation import (
     publish_validation,
     with_written_texts,
 )
-from hydra_node.system import filesystem
 from hydra_node.system.allocator import infrequent_garbage_collection, release_freed_memory
+from hydra_node.system.scratch import temporary_folder
 
 if TYPE_CHECKING:
     from hydra_node.models.gradient_check import GradientCheck
@@ -158,7 +158,7 @@ def plan(
     software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
     provenance = {**draft.provenance, "title": request.title, "software": software}
 
-    with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
+    with temporary_folder() as folder:
         # 2. Trace the model into a program, compare that with PyTorch, and store it. Fit the free baseline.
         report(Busy("preparing the model"))
         with preparing_validation(ipfs, request, draft) as finish_validation:
