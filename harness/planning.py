@@ -10,7 +10,7 @@ from hydra_node.models.options import TrainingOptions
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.planning.plan import DEFAULT_AUDIT_RATE, JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
-from hydra_node.system.scratch import temporary_folder
+from hydra_node.system.sandbox.scratch import temporary_folder
 
 
 def plan_request(ipfs: IpfsClient, **fields) -> JobPlan:

@@ -133,7 +133,7 @@ def judge_for(services: Services, job_id: int) -> Judge:
     return TrainingJudge(services, job_id)
 
 
-class Verdict(NamedTuple):
+class Verification(NamedTuple):
     """What `verify` has found.
 
     Attributes:
@@ -147,7 +147,7 @@ class Verdict(NamedTuple):
     cause: str = ""
 
 
-async def verify(services: Services, job_id: int, collection: Collection | None = None) -> Verdict:
+async def verify(services: Services, job_id: int, collection: Collection | None = None) -> Verification:
     """Recompute a job's latest result, without a stake or a wallet.
 
     Its inputs come from peers, or from the `collection` of a campaign that is hosted on this machine.
@@ -183,9 +183,9 @@ async def verify(services: Services, job_id: int, collection: Collection | None 
     if check is Opinion.WITHHELD and watch.find(RoundSettled, vote_id=latest.vote_id):
         check = Opinion.UNKNOWN
     if check is not Opinion.UNKNOWN:
-        return Verdict(latest, check)
+        return Verification(latest, check)
     if erased := count_erased(scored, history, collection):
-        return Verdict(latest, check, f"a withdrawal has erased {pluralize(erased, 'submission')}")
+        return Verification(latest, check, f"a withdrawal has erased {pluralize(erased, 'submission')}")
     if isinstance(judge, CampaignJudge):
-        return Verdict(latest, check, "no peer provided some of its submissions, which are kept only for a time")
-    return Verdict(latest, check, "peers delete training evidence when appeals end")
+        return Verification(latest, check, "no peer provided some of its submissions, which are kept only for a time")
+    return Verification(latest, check, "peers delete training evidence when appeals end")

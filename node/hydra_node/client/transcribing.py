@@ -15,7 +15,7 @@ from hydra_node.events import Notice, Topic
 from hydra_node.session.operation import report_if_canceled
 from hydra_node.system import extras, power
 from hydra_node.system.options import require_type
-from hydra_node.system.scratch import temporary_folder
+from hydra_node.system.sandbox.scratch import temporary_folder
 from hydra_node.transcription import TranscriptFormat
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.system.scratch import temporary_folder
+from hydra_node.system.sandbox.scratch import temporary_folder
 
 _FILE_CID = r"Qm[1-9A-HJ-NP-Za-km-z]{44}|baf(?:yb|kr)ei[a-z2-7]{52}"
 _IPFS_PATH = re.compile(rf"(?:/ipfs/|ipfs:/+)?({_FILE_CID})(/.*)?")

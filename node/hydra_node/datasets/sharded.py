@@ -44,7 +44,7 @@ from hydra_node.datasets.lineage import DataTerms, Lineage
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.system.scratch import temporary_folder
+from hydra_node.system.sandbox.scratch import temporary_folder
 
 if TYPE_CHECKING:
     from hydra_node.datasets.parquet import ParquetShard

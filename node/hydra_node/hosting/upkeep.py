@@ -20,7 +20,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.roles.participant.withdrawals import withdrawn_from
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.roles.sponsor.rounds import running_campaigns
-from hydra_node.system import scratch
+from hydra_node.system.sandbox import scratch
 
 INTERVAL_SECONDS = 10.0
 _SERVICES_STORES = "*/nodes/*/*/store"

@@ -31,7 +31,7 @@ from hydra_node.session.recovery import Recovery
 from hydra_node.session.registry import Rank, Registration, processes, register
 from hydra_node.session.session import Session
 from hydra_node.system import filesystem, terminal
-from hydra_node.system.scratch import temporary_folder
+from hydra_node.system.sandbox.scratch import temporary_folder
 
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient

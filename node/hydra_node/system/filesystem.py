@@ -70,7 +70,7 @@ def scratch_folder(prefix: str, parent: Path | str | None = None) -> Iterator[Pa
     """Yield a new temporary folder that only this user can read, and delete it with its contents on exit.
 
     A failure to delete it is only logged, so it neither fails finished work nor hides the error of failed work. The
-    folder stays if the process is killed, so people's data belongs in a `scratch.temporary_folder` where possible.
+    folder stays if the process is killed, so people's data belongs in a `sandbox.scratch` folder where possible.
     """
     folder = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
     try:

@@ -19,7 +19,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Note, Notice
 from hydra_node.models.speech.alignment import Word
 from hydra_node.models.speech.recognizers import Drafter, load_drafter
-from hydra_node.system.scratch import temporary_folder
+from hydra_node.system.sandbox.scratch import temporary_folder
 from hydra_node.system.terminal import pluralize
 
 ANSWER_SECONDS = 600.0

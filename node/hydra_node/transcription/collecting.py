@@ -33,7 +33,7 @@ from hydra_node.models.exported.ctc_decoding import is_steady
 from hydra_node.models.exported.recognizer import RATE, split_at_pauses
 from hydra_node.models.speech.recognizers import Drafter
 from hydra_node.system import filesystem
-from hydra_node.system.scratch import temporary_folder
+from hydra_node.system.sandbox.scratch import temporary_folder
 from hydra_node.system.terminal import pluralize
 from hydra_node.transcription import TranscriptFormat, Utterance
 from hydra_node.transcription.archive import clock, running_model

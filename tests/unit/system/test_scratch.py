@@ -5,11 +5,11 @@ from pathlib import Path
 
 import psutil
 
-from hydra_node.system import scratch
 from hydra_node.system.processes import python_command
+from hydra_node.system.sandbox import scratch
 
 HOLDER = """
-from hydra_node.system.scratch import temporary_folder
+from hydra_node.system.sandbox.scratch import temporary_folder
 import os
 with temporary_folder() as folder:
     (folder / "clip.wav").write_bytes(b"a voice")

@@ -17,7 +17,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system import filesystem
-from hydra_node.system.scratch import Scratch
+from hydra_node.system.sandbox.scratch import Scratch
 
 SEARCH_SECONDS = 10.0
 """How long Kubo may look for a dataset, before Hydra's own peers are asked instead."""

@@ -34,7 +34,7 @@ from hydra_node.system.processes import KILL, WAKE_SECONDS, spawn
 from hydra_node.system.sandbox import confinement, wire
 from hydra_node.system.sandbox.confinement import EMPTY_GRANT, SandboxGrant
 from hydra_node.system.sandbox.kernel_cache import copy_kernels
-from hydra_node.system.scratch import Scratch
+from hydra_node.system.sandbox.scratch import Scratch
 
 POLL_SECONDS = 0.05
 STUCK_SECONDS = 1800.0  # without any use of the CPU

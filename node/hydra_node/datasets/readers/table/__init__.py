@@ -48,7 +48,7 @@ from hydra_node.datasets.readers.table.sampling import Reservoir
 from hydra_node.datasets.readers.table.screening import PersonalDataScan
 from hydra_node.datasets.readers.table.selection import RowSelection
 from hydra_node.datasets.spelling import distinct_names, find_name, spelling_key
-from hydra_node.system.scratch import temporary_folder
+from hydra_node.system.sandbox.scratch import temporary_folder
 
 MAX_IMAGE_SIDE = 128
 """Limit on the default size of images for campaigns and built-in models. Datasets keep the original files."""

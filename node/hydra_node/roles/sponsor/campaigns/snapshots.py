@@ -24,7 +24,7 @@ from hydra_node.roles.sponsor.campaigns.review.screening import NO_MODEL, Screen
 from hydra_node.roles.sponsor.campaigns.review.submissions import IN_DATASET, apply_review
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
-from hydra_node.system.scratch import temporary_folder
+from hydra_node.system.sandbox.scratch import temporary_folder
 from hydra_node.system.terminal import pluralize
 
 

@@ -42,7 +42,7 @@ from hydra_node.roles.sponsor.jobs.kept_models import load_kept_model, model_fol
 from hydra_node.roles.sponsor.jobs.kept_texts import KeptTexts, load_texts
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, read_trained
 from hydra_node.system import filesystem
-from hydra_node.system.scratch import temporary_folder
+from hydra_node.system.sandbox.scratch import temporary_folder
 
 if TYPE_CHECKING:
     from hydra_node.evaluation.comparison import Contender

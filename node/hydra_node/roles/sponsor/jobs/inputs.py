@@ -40,7 +40,7 @@ from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system import extras
 from hydra_node.system.options import require_type
-from hydra_node.system.scratch import Scratch
+from hydra_node.system.sandbox.scratch import Scratch
 from hydra_node.system.terminal import pluralize
 
 MAX_NAMED_TRAINERS = 256  # as in TrainingRegistry

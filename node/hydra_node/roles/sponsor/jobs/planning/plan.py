@@ -42,7 +42,7 @@ from hydra_node.roles.sponsor.jobs.validation import (
     with_written_texts,
 )
 from hydra_node.system.allocator import infrequent_garbage_collection, release_freed_memory
-from hydra_node.system.scratch import temporary_folder
+from hydra_node.system.sandbox.scratch import temporary_folder
 
 if TYPE_CHECKING:
     from hydra_node.models.gradient_check import GradientCheck
