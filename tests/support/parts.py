@@ -40,7 +40,7 @@ SUITES = (
     Suite("finetune", ("tests/integration/finetune",), parts=2, splits_files=True),
     Suite("compute", ("tests/integration/compute",), parts=2, splits_files=True),
     Suite("chain", ("tests/integration/chain", "tests/integration/devnet")),
-    Suite("hosting", ("tests/integration/hosting", "tests/attacks/test_host.py")),
+    Suite("hosting", ("tests/integration/hosting", "tests/attacks/test_host.py"), parts=3),
     Suite("network", ("tests/integration",)),
     Suite("dashboard", ("tests/browser",), parts=2),
     # Its two tabs, its trainer and its validator keep both cores busy.

@@ -7,12 +7,14 @@ import zipfile
 
 import psutil
 import pytest
+from filelock import FileLock
 
 from harness.scripted_person import PageRefusedError, ScriptedPerson, encode_upload
 from hydra_node import CampaignRequest, Client, Config, HostedNetwork, HydraError
 from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.enums import Role
+from hydra_node.collection.folder import LOCK_FILE
 from hydra_node.datasets import audio
 from tests.integration.hosting.test_collections import (
     PATIENCE_SECONDS,
@@ -109,6 +111,20 @@ def test_one_clip_is_withdrawn_and_brought_back(group):
     assert group.pull()[gone]["text"] == "the right words"
 
 
+@contextlib.contextmanager
+def page_held_up(host):
+    """Suspend the process of the phones' page, at a moment when it does not hold the collection's lock."""
+    services = psutil.Process(host.network.status().pid).children()
+    [process] = (each for each in services if "hydra_node.hosting.page" in each.cmdline())
+    with FileLock(host.folder.collections.get(1).path / LOCK_FILE):
+        process.suspend()
+        wait_for(lambda: all(psutil.Process(each.id).status() == psutil.STATUS_STOPPED for each in process.threads()))
+    try:
+        yield
+    finally:
+        process.resume()
+
+
 def test_phones_find_a_collection_open_while_its_next_campaign_takes_over(group):
     """The page is held up, so that it learns at once that one campaign has closed and that the next has opened."""
     host = group.host
@@ -120,13 +136,8 @@ def test_phones_find_a_collection_open_while_its_next_campaign_takes_over(group)
             return campaigns[0]["items_wanted"] if campaigns else None
 
         before = wait_for(items_wanted)
-        services = psutil.Process(host.network.status().pid).children()
-        [process] = (each for each in services if "hydra_node.hosting.page" in each.cmdline())
-        process.suspend()
-        try:
+        with page_held_up(host):
             host.owner.collection(1).reopen(items=10 * before)
-        finally:
-            process.resume()
         while (wanted := items_wanted()) == before:
             session.get(f"{page}data/campaigns/1/admission").raise_for_status()
         assert wanted and wanted > before
@@ -136,8 +147,6 @@ def test_clips_that_arrive_while_the_next_campaign_takes_over_are_all_scored(gro
     """The phones send to a page that is held up, and so finds their uploads along with the change of campaigns."""
     host, names = group.host, ("Ada", "Bola", "Chidi", "Dayo")
     group.give(*names, until="revealed")
-    services = psutil.Process(host.network.status().pid).children()
-    [process] = (each for each in services if "hydra_node.hosting.page" in each.cmdline())
 
     async def keep_sending(person, offered, first):
         for index in range(first, first + 4):
@@ -149,12 +158,9 @@ def test_clips_that_arrive_while_the_next_campaign_takes_over_are_all_scored(gro
         async with contextlib.AsyncExitStack() as stack:
             people = [await stack.enter_async_context(ScriptedPerson.opening(group.links[name])) for name in names]
             offered = await people[0].wait_for_campaign(1)
-            process.suspend()
-            try:
+            with page_held_up(host):
                 sending = asyncio.gather(*(keep_sending(each, offered, 10 + 4 * n) for n, each in enumerate(people)))
                 await asyncio.to_thread(host.owner.collection(1).reopen, items=2000)
-            finally:
-                process.resume()
             await sending
 
     asyncio.run(asyncio.wait_for(send_during_takeover(), PATIENCE_SECONDS))
