@@ -5,7 +5,7 @@ All executors give the same bits, and differ only in their speed and their devic
 
 import abc
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from typing import NamedTuple
 
@@ -29,10 +29,14 @@ Set it to throttle or cancel the computations of the current thread. It may slee
 
 
 class DeviceError(HydraError):
-    """An OpenCL device is missing, has failed, or cannot run a graph.
+    """A GPU is missing, has failed, or cannot run a graph.
 
     No output has changed, so the CPU can run it instead.
     """
+
+
+class WrongResultError(DeviceError):
+    """A GPU has computed a wrong bit, so nothing else that it has computed can be trusted."""
 
 
 class GraphRun(NamedTuple):
@@ -50,10 +54,14 @@ class Executor(abc.ABC):
 
     Attributes:
         device: The name of the device on which the next graph will run.
+        device_seconds: The time for which it has kept a GPU busy so far.
+        device_bytes: The memory that it holds on a GPU.
     """
 
     def __init__(self, frozen: Mapping[str, Frozen], device: str) -> None:
         self.device = device
+        self.device_seconds = 0.0
+        self.device_bytes = 0
         self._frozen = frozen
 
     def accumulate(self, graph: Graph, inputs: Mapping[str, Array], totals: Mapping[str, Array]) -> None:
@@ -67,8 +75,25 @@ class Executor(abc.ABC):
         Raises:
             HydraError: An array is missing or read-only, or has the wrong type or shape.
             HydraError: A library has changed how this thread rounds.
-            DeviceError: An OpenCL device has failed.
+            DeviceError: A GPU has failed.
         """
+        arrays = self._checked_arrays(graph, inputs, totals)
+        cancellation_check.get()()
+        self._accumulate(graph, arrays, totals)
+
+    def accumulate_in_order(self, runs: Iterable[GraphRun]) -> None:
+        """Run several graphs as `accumulate` would one after another, such as all micro-batches of a step.
+
+        A GPU copies an array that several `runs` share only once, so no input may change before this method returns.
+        If it raises DeviceError, no total has changed.
+        """
+        for run in runs:
+            self.accumulate(*run)
+
+    def _checked_arrays(
+        self, graph: Graph, inputs: Mapping[str, Array], totals: Mapping[str, Array]
+    ) -> dict[str, Frozen]:
+        """Return all inputs of a run, including the frozen ones, after making the checks that `accumulate` lists."""
         arrays: dict[str, Frozen] = {**inputs, **self._frozen}
         _check_arrays(graph.inputs, arrays)
         _check_arrays(graph.output_types, totals)
@@ -82,8 +107,7 @@ class Executor(abc.ABC):
                 "this thread flushes subnormal numbers to zero, so its results would differ from other machines'",
                 remedy="call torch.set_flush_denormal(False), or do not import libraries built with -ffast-math",
             )
-        cancellation_check.get()()
-        self._accumulate(graph, arrays, totals)
+        return arrays
 
     def accumulate_each(self, runs: Sequence[GraphRun], spare_bytes: int) -> None:
         """Run several graphs and add their outputs to their own `totals`, in any order and perhaps in parallel threads.
@@ -102,6 +126,9 @@ class Executor(abc.ABC):
         totals = zero_totals(graph)
         self.accumulate(graph, inputs, totals)
         return totals
+
+    def release(self) -> None:  # noqa: B027  only a GPU has anything to release
+        """Free all memory that this executor holds on a GPU. Its next run takes the memory again."""
 
     @abc.abstractmethod
     def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:

@@ -1,0 +1,1 @@
+"""The executor for GPUs, which gives the bits of `reference`."""
