@@ -420,7 +420,6 @@ class Client:
         stake: Amount = "",
         follow: bool = False,
         min_pay: Amount = "",
-        device: str = "cpu",
         workload: Callable[..., TrainingWorkload] | None = None,
         **limits: object,
     ) -> Operation[None]:
@@ -434,20 +433,18 @@ class Client:
             stake: Top up the unallocated stake to this amount before joining. A job requires at least its `stake_wei`.
             follow: Whether to take job after job until canceled, with `stake` for all of them.
             min_pay: Skip jobs that pay less per hour. Default: 0.1 tokens.
-            device: "cpu", or "opencl:N" for a GPU that `diagnose` lists.
             workload: A subclass of `TrainingWorkload` that replaces the computation. A wrong result costs the stake.
-            **limits: Fields of `Limits` that `stake-and-train` has flags for, such as `threads=2`.
+            **limits: Fields of `Limits` that `stake-and-train` has flags for, such as `threads=2` or `device="cpu"`.
         """
-        from hydra_node.compute.engine.workload import WorkerOptions
         from hydra_node.compute.exact import devices
         from hydra_node.daemon import training
         from hydra_node.roles.trainer.options import TrainerOptions
 
         require_type("job", job, int | None)
-        devices.require_present(device)
         source = training.limit_source(self.config, **limits)
+        devices.require_present(source.read().device)
         folder = WalletNode(self.session).folder / "training"
-        options = TrainerOptions(folder, job, worker=WorkerOptions(device=device), follow=follow)
+        options = TrainerOptions(folder, job, follow=follow)
         if workload is not None:
             options = replace(options, workload=workload)
         return training.start(self.session, options, source, stake, min_pay)

@@ -66,7 +66,7 @@ def start(
     """
     if options.follow and options.job_id:
         raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
-    confinement.warn_if_unconfined(session.note, confinement.DeviceAccess.of(options.worker.device))
+    confinement.warn_if_unconfined(session.note, confinement.DeviceAccess.of(limits.read().device))
     client = session.connect(signing=True, daemon=True)
     if options.job_id is not None:
         require_job(client, options.job_id, Kind.TRAINING)
@@ -116,7 +116,11 @@ async def train_within(
     def apply(now: Limits) -> None:
         memory_bytes = int(now.memory_limit * 1e6)
         governed.worker = replace(
-            options.worker, threads=now.usable_threads, cpu_limit=now.cpu_limit, memory_limit=memory_bytes
+            options.worker,
+            device=now.device,
+            threads=now.usable_threads,
+            cpu_limit=now.cpu_limit,
+            memory_limit=memory_bytes,
         )
         host.exchange.uploads.set_rate(now.upload_limit and now.upload_limit * 1e6)
 

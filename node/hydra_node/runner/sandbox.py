@@ -222,7 +222,7 @@ class JobSandbox:
             InsufficientMemoryError: The memory that the job is estimated to need is not available.
             HydraError: An input is invalid or unavailable, or this machine's arithmetic is wrong.
         """
-        worker = replace(worker, remote=None)
+        worker = replace(worker, remote=None, device=worker.device if worker.device != "auto" else CPU)
         with self._turn:
             if self._job is not None and (self._job.spec, self._job.worker) != (spec, worker):
                 self._kill()

@@ -13,6 +13,7 @@ from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.session.limits import Limits, Priority
 from hydra_node.system import filesystem, priority, terminal
 from hydra_node.system.options import COMMON, NO_FLAG, Flag, Options, options_of
+from hydra_node.system.sandbox import device_names
 
 STANDARD_INPUT = Path("-")
 MAX_FILE_BYTES = 64 * 1024
@@ -124,6 +125,8 @@ SETTINGS = {
 def parse_setting(name: str, text: str) -> Any:
     """Convert the text of the setting `name`, as in the configuration file, to its value. Raises InvalidConfigError."""
     try:
+        if name == "device":  # which is any text to its annotation
+            device_names.split(text)
         return SETTINGS[name].parse(text)
     except InvalidOptionError as error:
         raise InvalidConfigError(f"invalid {name} {text[:80]!r}", expected=error.expected) from None

@@ -10,6 +10,7 @@ import psutil
 from msgspec import Meta
 
 from hydra_node.system.options import NO_FLAG, Flag, Options
+from hydra_node.system.sandbox import device_names
 
 MEMORY_SHARE = 0.75
 """The fraction of the computer's memory that a trainer may use unless its owner sets `memory_limit`.
@@ -66,6 +67,8 @@ class Limits(Options):
     """Maximum fraction of the time that a trainer computes."""
     memory_limit: Annotated[float, Meta(gt=0, le=10**9)] = field(default_factory=_default_memory_limit)
     """Maximum memory of a trainer in MB. Default: three quarters of the computer's memory."""
+    device: str = device_names.AUTO
+    """Where every role computes: auto (tested NVIDIA cards, or else the CPU), cpu, or cards like cuda:0,opencl:1."""
     hours: TimeRange | None = None
     """Train only during these hours, such as 22:00-07:30."""
     on_battery: Annotated[bool, Flag("--on-battery/--not-on-battery")] = False
@@ -83,6 +86,9 @@ class Limits(Options):
     """Maximum rate in MB/s at which `volunteer start --no-train` relays for peers, from its next start. Default: 2."""
     disk_limit: Annotated[float | None, Meta(gt=0, le=10**9), NO_FLAG] = None
     """Disk quota of each wallet's node in GB. Default: no quota, but a trainer uses at most half of the free space."""
+
+    def _validate(self) -> None:
+        device_names.split(self.device)
 
     @classmethod
     def for_volunteer(cls) -> Self:

@@ -17,7 +17,6 @@ def stake_and_train(
     follow: Annotated[bool, typer.Option("--follow", help="Take job after job, with --stake for all.")] = False,
     stake: Annotated[str, typer.Option(help="Top up your unallocated stake to this amount before joining.")] = "",
     min_pay: Annotated[str, typer.Option(help="Skip jobs that pay less per hour. Default: 0.1 tokens.")] = "",
-    device: Annotated[str, typer.Option(help="Compute device: cpu, or opencl:N (see doctor).")] = "cpu",
     *,
     limits: Annotated[dict[str, Any], FlagsOf(Limits)],
     client: Annotated[Client, WITH_ANNOUNCE],
@@ -34,4 +33,4 @@ def stake_and_train(
         raise InvalidOptionError(f"invalid job {job!r}", expected="a job ID or auto", remedy="see: hydra-node job list")
     apply_priority(client.config.home)
     number = None if job == "auto" else int(job)
-    client.train(number, stake=stake, follow=follow, min_pay=min_pay, device=device, **limits).wait()
+    client.train(number, stake=stake, follow=follow, min_pay=min_pay, **limits).wait()

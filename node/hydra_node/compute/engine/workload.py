@@ -34,6 +34,7 @@ from hydra_node.compute.engine.throttle import Throttle
 from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.compute.spec import vector_format
 from hydra_node.errors import HydraError
+from hydra_node.system.sandbox.device_names import AUTO
 
 # Windows counts CPU time in ticks of 16 ms. Most short measurements are then zero, and only their mean is right.
 _MIN_MEASURED_SECONDS = 0.1 if sys.platform == "win32" else 0.0
@@ -93,14 +94,14 @@ class WorkerOptions:
     Attributes:
         cpu_limit: The fraction of each thread's core to use, in (0, 1]. It is enforced by pausing between
             micro-batches.
-        device: Where gradients are computed: "cpu" or "opencl:N".
+        device: Where gradients are computed: "auto", "cpu", or cards such as "cuda:0,cuda:1".
         memory_limit: The maximum resident memory in bytes, including the sandbox. A larger job is refused.
         threads: The CPU threads that compute gradients.
         remote: Computes a step's gradient with the help of other devices, such as browsers.
     """
 
     cpu_limit: float = 1.0
-    device: str = "cpu"
+    device: str = AUTO
     memory_limit: int | None = None
     threads: int = 1
     remote: RemoteGradient | None = None

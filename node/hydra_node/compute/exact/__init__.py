@@ -10,7 +10,8 @@ defined to the last bit, and every machine runs that graph.
 - Running a graph: `execution` defines the interface, and `backends` creates an executor from the `reference`
   implementation, the `fused` CPU kernels or `opencl`. `weights` stores frozen inputs in 16 bits, and `constants` holds
   the numbers that all executors share.
-- Trusting a machine: `self_test` reproduces known results, and `devices` falls back to the CPU if a GPU is wrong.
+- Trusting a machine: `self_test` reproduces known results, `devices` chooses and tests GPUs, and `guard` falls back
+  to the CPU if one is wrong.
 
 Nothing else of Hydra is imported but `errors` and `system`. Start reading at `graph`, then `reference`.
 """

@@ -1,217 +1,211 @@
-"""Choose the device that runs a job's graphs, and fall back to the CPU if a GPU fails or computes a wrong bit.
+"""Choose the devices that run graphs, test them, and measure their speed.
 
-A wrong bit costs stake, so the CPU is the default, and its results decide. An OpenCL device must pass the self-test.
-Its driver then compiles other kernels for every graph, which the self-test has not seen, so each graph's first run is
-repeated on the CPU and compared. That includes a job's first gradient.
+A device is "cpu", a card such as "cuda:0" or "opencl:0", several cards separated by commas, or "auto". A wrong bit
+costs stake, so a card is used only after it has passed its tests, and `guard` watches it from then on.
 """
 
 import functools
 import importlib
 import logging
-import re
 import time
-import weakref
 from collections.abc import Callable, Mapping
-from types import ModuleType
 
 import numpy as np
 
 from hydra_node.compute.exact import self_test
 from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
-from hydra_node.compute.exact.execution import CPU, REFERENCE, DeviceError, Executor
-from hydra_node.compute.exact.graph import Array, Graph
+from hydra_node.compute.exact.execution import CPU, REFERENCE, DeviceError, Executor, GraphRun, zero_totals
+from hydra_node.compute.exact.gpu import cards
+from hydra_node.compute.exact.guard import CardFault, GuardedExecutor
 from hydra_node.compute.exact.weights import Frozen
-from hydra_node.errors import HydraError
 from hydra_node.system import extras
+from hydra_node.system.sandbox import device_names
+from hydra_node.system.sandbox.device_names import AUTO
 
 logger = logging.getLogger(__name__)
 
+MIN_GPU_OPERATIONS = 10**12
+"""The multiply-adds below which "auto" keeps a task on the CPU, which finishes it before a GPU's kernels compile."""
+MIN_GPU_RUN_OPERATIONS = 10**8
+"""The multiply-adds of one graph below which "auto" keeps it on the CPU, since launches and copies take as long."""
+
 _BENCHMARK_LENGTH = 1024
+_LONGEST_BENCHMARK = 4096  # whose buffers fit any card
 _BENCHMARK_SECONDS = 0.04  # Windows counts CPU time in ticks of 16 ms
 
-_caught: set[str] = set()
-"""The devices that have given a wrong bit for a model. This process does not use them again."""
+_wrong_cards: dict[str, CardFault] = {}
+"""The cards that have computed a wrong bit. Neither this process nor its later sandboxes use them again."""
 
 
 def require(requested: str) -> None:
     """Check that a device's name is valid and its libraries are installed, and run the CPU's arithmetic self-test.
 
-    The CPU is always tested, because it checks and replaces any other device. No OpenCL driver is loaded.
+    The CPU is always tested, because it checks and replaces any other device. No GPU's driver is loaded.
 
     Args:
-        requested: "cpu", or an OpenCL device such as "opencl:0".
+        requested: "auto", "cpu", or cards such as "cuda:0" or "opencl:0,opencl:1".
 
     Raises:
         HydraError: The name is mistyped, or the extra `gpu` is needed and not installed.
         SelfTestError: The CPU's arithmetic is wrong.
     """
-    if not re.fullmatch(rf"{CPU}|{REFERENCE}|opencl:[0-9]+", requested):
-        raise HydraError(
-            f"device {requested!r} is not available",
-            expected="cpu or opencl:N",
-            remedy="to list this machine's, run: hydra-node doctor",
-        )
-    if requested not in (CPU, REFERENCE):
+    if device_names.drivers_of(requested):
         extras.require(extras.Extra.GPU)
     self_test.check(REFERENCE if requested == REFERENCE else CPU)
 
 
 def require_present(requested: str) -> None:
-    """Check that a device such as "cpu" or "opencl:0" exists on this machine, and that the CPU passes its self-test.
+    """Check that the cards that a device such as "cuda:0" names exist, and that the CPU passes its self-test.
 
-    Unlike `require`, which makes all the other checks, this loads the OpenCL drivers into this process to look for an
-    OpenCL device.
+    Unlike `require`, which makes all the other checks, this loads a named card's driver into this process. It takes
+    none of the card's memory.
 
     Raises:
         DeviceError: There is no such device.
         HydraError: The name is invalid, a library is missing, or the CPU's arithmetic is wrong.
     """
     require(requested)
-    if requested not in (CPU, REFERENCE):
-        _drivers().find(requested)
+    if requested not in (AUTO, CPU, REFERENCE):
+        for name in device_names.split(requested):
+            cards.find(name)
+
+
+def for_work(requested: str, run_operations: float, runs: float) -> str:
+    """Return "cpu" if the `requested` device is "auto" and a task is too small for a GPU, and otherwise `requested`.
+
+    The task consists of a number of `runs` of graphs with `run_operations` multiply-adds each.
+    """
+    is_small = run_operations < MIN_GPU_RUN_OPERATIONS or run_operations * runs < MIN_GPU_OPERATIONS
+    return CPU if requested == AUTO and is_small else requested
+
+
+def report_fault(fault: CardFault) -> None:
+    """Log one line about a card that is given up. If it has computed a wrong bit, this process never uses it again."""
+    if _wrong_cards.get(fault.card) == fault:
+        return
+    if fault.is_wrong:
+        _wrong_cards[fault.card] = fault
+    logger.warning("%s", fault)
+
+
+def wrong_cards() -> list[CardFault]:
+    """Return the cards that have computed a wrong bit in this process or in one of its sandboxes."""
+    return list(_wrong_cards.values())
+
+
+def resolve(requested: str, on_fault: Callable[[CardFault], None] = report_fault) -> str:
+    """Return the `requested` cards that pass their tests, separated by commas, or "cpu" if none does.
+
+    "auto" requests all CUDA cards. It loads nothing on a machine without NVIDIA's driver or without the extra `gpu`.
+    Testing a card takes a few seconds, once in each process, which then holds a context on the card.
+
+    Args:
+        requested: "auto", "cpu", or cards such as "cuda:0,cuda:1".
+        on_fault: Is told of each card that is left out. The default logs a warning.
+
+    Raises:
+        HydraError: The name is invalid.
+    """
+    if not device_names.drivers_of(requested):
+        return CPU if requested == AUTO else requested
+    try:
+        names = [card.name for card in cards.cards_of("cuda")] if requested == AUTO else device_names.split(requested)
+    except DeviceError as error:
+        on_fault(CardFault.of("cuda", error))
+        return CPU
+    usable = []
+    for name in names:
+        if fault := _test(name):
+            on_fault(fault)
+        else:
+            usable.append(name)
+    return ",".join(usable) or CPU
+
+
+def describe_opencl_devices() -> dict[str, str]:
+    """Return the model, driver and memory of each OpenCL device, by name. Raises DeviceError without a library."""
+    return {card.name: card.description for card in cards.cards_of("opencl")}
+
+
+def fault_of(name: str) -> str:
+    """Return why this process cannot use a card such as "cuda:0", or "" if the card passes its tests."""
+    fault = _test(name)
+    return fault.reason if fault else ""
 
 
 def tested_executor(
-    frozen: Mapping[str, Frozen], requested: str = CPU, threads: int = 1, *, cache_weights: bool = True
+    frozen: Mapping[str, Frozen],
+    requested: str = CPU,
+    threads: int = 1,
+    *,
+    cache_weights: bool = True,
+    on_fault: Callable[[CardFault], None] = report_fault,
 ) -> Executor:
-    """Create an executor for graphs on the `requested` device, which is used only while its results prove right.
+    """Create an executor for graphs on the `requested` device, whose cards are used only while they prove right.
 
-    If an OpenCL device fails its self-test or a later comparison, a warning is logged and the CPU does the work, so the
-    executor never raises DeviceError. The arguments are those of `backends.executor`.
+    If a card fails a test or a later comparison, `on_fault` is told, and the other cards or the CPU do the work. So the
+    executor never raises DeviceError, unless `on_fault` does. The other arguments are those of `backends.executor`.
 
     Raises:
         HydraError: The device's name is invalid, or the CPU fails its self-test; see `require`.
     """
     require(requested)
     create = functools.partial(executor, frozen, threads=threads, cache_weights=cache_weights)
-    if requested in (CPU, REFERENCE):
-        return create(requested)
-    try:
-        _check(requested)
-        return GuardedExecutor(frozen, create(requested), lambda: create(CPU))
-    except DeviceError as error:
-        _warn(requested, error)
-        return create(CPU)
-
-
-class GuardedExecutor(Executor):
-    """Runs graphs on a GPU until it fails or gives other bits than the CPU, and from then on runs them on the CPU.
-
-    The first run of each graph is done on both and compared.
-
-    Args:
-        frozen: The inputs that never change.
-        preferred: The executor on the GPU.
-        create_cpu: Creates the CPU executor on demand. One that was kept beside the GPU's would waste its working
-            memory.
-    """
-
-    def __init__(self, frozen: Mapping[str, Frozen], preferred: Executor, create_cpu: Callable[[], Executor]) -> None:
-        super().__init__(frozen, preferred.device)
-        self._current = preferred
-        self._create_cpu = create_cpu
-        self._compared: weakref.WeakSet[Graph] = weakref.WeakSet()
-
-    def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
-        # Compact weights are frozen, so both executors have them already.
-        inputs = {name: array for name, array in arrays.items() if isinstance(array, np.ndarray)}
-        if self.device != CPU:
-            try:
-                if graph in self._compared:
-                    self._current.accumulate(graph, inputs, totals)
-                else:
-                    self._compare(graph, inputs, totals)
-            except DeviceError as error:
-                _warn(self.device, error)
-                self._current = self._create_cpu()
-                self.device = CPU
-            else:
-                return
-        # Outside the handler, whose traceback would keep the device's memory alive.
-        self._current.accumulate(graph, inputs, totals)
-
-    def _compare(self, graph: Graph, inputs: Mapping[str, Array], totals: Mapping[str, Array]) -> None:
-        """Do the work of `accumulate` on both executors. Change the totals only if the device passes."""
-        cpu = self._create_cpu()
-        # Both executors add to copies, or a wrong result of the device would already be in the totals.
-        sums = {name: totals[name].copy() for name in graph.outputs}
-        self._current.accumulate(graph, inputs, sums)
-        computed = _digests(sums)
-        for name, values in sums.items():
-            values[...] = totals[name]
-        cpu.accumulate(graph, inputs, sums)
-        if computed != _digests(sums):
-            _caught.add(self.device)
-            raise DeviceError(
-                "its result differs from the CPU's", remedy="report this with the output of hydra-node doctor"
-            )
-        self._compared.add(graph)
-        for name, values in sums.items():
-            totals[name][...] = values
-
-
-def describe_opencl_devices() -> dict[str, str]:
-    """Return the model, driver and memory of each OpenCL device, by names such as "opencl:0".
-
-    Raises:
-        DeviceError: The system has no OpenCL library.
-    """
-    return {name: device.description for name, device in _drivers().devices().items()}
-
-
-def fault_of(name: str) -> str:
-    """Return why this process cannot use an OpenCL device, or "" if the device passes the self-test."""
-    try:
-        _check(name)
-    except DeviceError as error:
-        return error.what
-    return ""
+    device = resolve(requested, on_fault)
+    if device in (CPU, REFERENCE):
+        return create(device)
+    return GuardedExecutor(frozen, device_names.split(device), create, on_fault)
 
 
 @functools.cache
 def speed(device: str, clock: Callable[[], float] = time.perf_counter) -> float:
-    """Benchmark a device, and return its multiply-adds per second in an exact product of 1,024 x 1,024 matrices.
+    """Benchmark the CPU or one card, and return its multiply-adds per second in an exact product of square matrices.
 
-    A CPU uses one thread. `clock` measures the seconds. The result is cached for the life of the process.
+    The CPU uses one thread, and matrices of 1,024 x 1,024. A card gets up to 4,096 x 4,096, since a fast one finishes a
+    smaller product in the time of its launches. `clock` measures the seconds. The result is cached for the process.
+
+    Raises:
+        DeviceError: The card has failed.
     """
+    length = _BENCHMARK_LENGTH
+    seconds = _product_seconds(device, length, clock)
+    while device != CPU and length < _LONGEST_BENCHMARK and seconds < _BENCHMARK_SECONDS / 4:
+        length *= 2
+        seconds = _product_seconds(device, length, clock)
+    return length**3 / seconds
+
+
+def _product_seconds(device: str, length: int, clock: Callable[[], float]) -> float:
     builder = Builder()
-    shape = (1, _BENCHMARK_LENGTH, _BENCHMARK_LENGTH)
+    shape = (1, length, length)
     matrix = builder.input("matrix", ValueKind.FLOAT, shape)
     graph = builder.finish({"result": matmul(matrix, matrix).sum([2])})
+    run = GraphRun(graph, {}, zero_totals(graph))
     timed = executor({"matrix": np.ones(shape, np.float32)}, device, cache_weights=False)
-    timed.run(graph, {})  # the first run compiles
-    runs = 0
-    started = clock()
-    while clock() - started < _BENCHMARK_SECONDS:
-        timed.run(graph, {})
-        runs += 1
-    return runs * _BENCHMARK_LENGTH**3 / (clock() - started)
-
-
-def _drivers() -> ModuleType:
     try:
-        return importlib.import_module("hydra_node.compute.exact.opencl.drivers")
-    except ImportError as error:  # on some systems, the library that pyopencl links to comes with the first driver
-        raise DeviceError(f"OpenCL cannot be loaded: {error}", remedy="install your GPU's driver") from error
+        timed.accumulate(*run)  # the first run compiles
+        runs = 0
+        started = clock()
+        while clock() - started < _BENCHMARK_SECONDS:
+            timed.accumulate(*run)
+            runs += 1
+        return (clock() - started) / runs
+    finally:
+        timed.release()
 
 
-def _check(name: str) -> None:
-    """Raise DeviceError unless an OpenCL device passes the self-test."""
-    missing = _drivers().find(name).missing
-    if missing:
-        raise DeviceError(f"it lacks {' and '.join(missing)}")
-    if name in _caught:
-        raise DeviceError("it has given a wrong result before")
+def _test(name: str) -> CardFault | None:
+    if name in _wrong_cards:
+        return _wrong_cards[name]
     try:
-        self_test.check(name)
-    except self_test.SelfTestError as error:
-        raise DeviceError(error.what) from error
+        if missing := cards.find(name).missing:
+            raise DeviceError(f"it lacks {' and '.join(missing)}")
+        _check_card(name)
+    except DeviceError as error:
+        return CardFault.of(name, error)
+    return None
 
 
-def _digests(arrays: Mapping[str, Array]) -> list[str]:
-    return [self_test.digest(array) for array in arrays.values()]
-
-
-def _warn(device: str, error: DeviceError) -> None:
-    logger.warning("computing on the CPU instead of the device %s: %s", device, str(error))
+def _check_card(name: str) -> None:
+    importlib.import_module("hydra_node.compute.exact.gpu.checks").check_card(name)
