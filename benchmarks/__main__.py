@@ -101,6 +101,7 @@ BENCHMARKS = (
         options=("--model", "sentence-transformers/all-MiniLM-L6-v2", "--data"),
         datasets=(data.SUPPORT_REQUESTS,),
     ),
+    Benchmark("gpu", "the launches and memory traffic of a LoRA gradient on a GPU", options=("--counts",)),
     Benchmark(
         "memory",
         "memory and time of LoRA on 1,024 tokens, against peft with gradient checkpointing",
