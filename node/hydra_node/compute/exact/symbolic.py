@@ -7,7 +7,7 @@ like its forward pass.
 import functools
 import math
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import torch
@@ -18,7 +18,7 @@ from torch.nn import functional
 from torch.utils._mode_utils import no_dispatch
 
 from hydra_node.compute.exact import backends
-from hydra_node.compute.exact.attention import chunked_attention
+from hydra_node.compute.exact.attention import Tracer, chunked_attention
 from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value, ValueKind
 from hydra_node.compute.exact.dispatch import EagerDispatchMode
 from hydra_node.compute.exact.graph import Array, Shape, contiguous_strides
@@ -33,6 +33,8 @@ _LAYOUT: Final = ("C", "ALIGNED")  # weights that are mapped from a file may not
 _IGNORED_OPTIONS = ("dtype", "layout", "device", "pin_memory", "memory_format", "non_blocking", "generator")
 _RESHAPES = {Tensor.reshape, Tensor.reshape_as, Tensor.flatten, torch.reshape, torch.flatten}
 _COMPACTIONS = {Tensor.contiguous, Tensor.ravel, torch.ravel}
+_INTERLEAVINGS = {Tensor.repeat_interleave, torch.repeat_interleave}
+_REPETITIONS = {Tensor.expand, *_RESHAPES, *_INTERLEAVINGS}
 
 
 def kind_of_dtype(dtype: torch.dtype) -> ValueKind:
@@ -144,6 +146,17 @@ class _ViewCell(_Cell):
         self._base.write(value.reshape(base.shape))
 
 
+class _Repetition(NamedTuple):
+    """Says that a tensor was made by repeating each head of `source`, which is its third axis from the end.
+
+    Attributes:
+        contents: The values of the tensor and of `source` at that time, which an in-place operator would replace.
+    """
+
+    source: Symbolic
+    contents: tuple[Value, Value]
+
+
 class Symbolic(Tensor):
     """The tensor that a model sees while it is traced.
 
@@ -151,6 +164,7 @@ class Symbolic(Tensor):
     """
 
     cell: _Cell
+    repetition: _Repetition | None = None
 
     @staticmethod
     def of(cell: _Cell) -> Symbolic:
@@ -170,13 +184,17 @@ class Symbolic(Tensor):
         """Copy where torch would. It takes every traced tensor for contiguous, so it would share their elements."""
         with torch._C.DisableTorchFunctionSubclass():
             if func is functional.scaled_dot_product_attention:
-                return chunked_attention(_known_content, *args, **(kwargs or {}))
+                return chunked_attention(_TRACER, *args, **(kwargs or {}))
             result = func(*args, **(kwargs or {}))
             if (func in _RESHAPES or func in _COMPACTIONS) and args and isinstance(args[0], Symbolic):
                 before, after = args[0].cell.layout.view, result.cell.layout.view
                 has_gaps = after.runs() != [(after.size, 1)]
                 if after.node != before.node or (has_gaps and func in _COMPACTIONS):
-                    return result.clone(memory_format=torch.contiguous_format)
+                    result = result.clone(memory_format=torch.contiguous_format)
+            # A second tensor would be the counts of `repeat_interleave`, which may differ between heads.
+            tensors = [each for each in (*args, *(kwargs or {}).values()) if isinstance(each, Tensor)]
+            if func in _REPETITIONS and len(tensors) == 1 and isinstance(tensors[0], Symbolic):
+                _note_repetition(func, tensors[0], result)
             return result
 
     @classmethod
@@ -356,6 +374,42 @@ def _known_content(tensor: Tensor) -> Array | None:
     # An axis that is only broadcast, such as that of the heads, would multiply the work.
     stored_shape = [length if stride else 1 for length, stride in zip(value.shape, value.view.strides, strict=True)]
     return _compute_if_known(value.strided(stored_shape, value.view.strides))
+
+
+def _note_repetition(func: Callable[..., Any], operand: Symbolic, result: Symbolic) -> None:
+    """Note whether the `result` of one of `_REPETITIONS` repeats each head of another tensor.
+
+    transformers repeats heads in two steps. It expands (..., heads, 1, positions, width), and then merges two axes.
+    """
+    source = operand
+    if func in _RESHAPES:
+        source = _unrepeated(operand)
+        is_merged = result.dim() == operand.dim() - 1 and result.shape[:-3] == operand.shape[:-4]
+        if source is operand or source.shape[-3] != 1 or not is_merged:
+            return
+        source = source.squeeze(-3)
+    only_heads_differ = (result.shape[:-3], result.shape[-2:]) == (source.shape[:-3], source.shape[-2:])
+    if result.dim() == source.dim() >= 3 and only_heads_differ and result.shape[-3] > source.shape[-3]:
+        result.repetition = _Repetition(source, (result.cell.read(), source.cell.read()))
+
+
+def _unrepeated(tensor: Tensor) -> Tensor:
+    """Return the tensor whose heads were repeated to make `tensor`, if neither has changed since, or else `tensor`."""
+    if not isinstance(tensor, Symbolic) or tensor.repetition is None:
+        return tensor
+    source, contents = tensor.repetition
+    is_unchanged = contents == (tensor.cell.read(), source.cell.read())
+    has_own_gradient = tensor.requires_grad != source.requires_grad or tensor._backward_hooks
+    return source if is_unchanged and not has_own_gradient else tensor
+
+
+def _value_of(tensor: Tensor) -> Value:
+    # The active recorder answers any operator on a real tensor with a traced one.
+    traced = tensor if isinstance(tensor, Symbolic) else torch.ops.aten.alias(tensor)
+    return traced.cell.read()
+
+
+_TRACER = Tracer(_value_of, lambda value: Symbolic.of(_Cell(value)), _known_content, _unrepeated)
 
 
 class _UnknownValueError(UnsupportedOperatorError):

@@ -1,7 +1,10 @@
 """Lowerings of torch's views, of constant tensors, and of the operators that only move elements."""
 
+import functools
+import itertools
 import math
-from collections.abc import Sequence
+import operator
+from collections.abc import Mapping, Sequence
 
 from hydra_node.compute.exact.builder import Builder, Operand, Value, ValueKind, concat, kind_of, matmul, where
 from hydra_node.compute.exact.graph import Operator
@@ -143,6 +146,22 @@ def pad(values: Value, counts: Sequence[int], number: float = 0) -> Value:
     for pair in range(len(counts) // 2):
         values = _pad_axis(values, -1 - pair, counts[2 * pair], counts[2 * pair + 1], number)
     return values
+
+
+def sum_of_slices(slices: Mapping[range, Value], axis: int, length: int) -> Value:
+    """Add up tensors that each cover a span of one axis, and return a tensor in which that axis has `length` positions.
+
+    Only overlapping positions are added, and those that no slice covers are zeros.
+    """
+    first = next(iter(slices.values()))
+    bounds = {0, length}.union(*((span.start, span.stop) for span in slices))
+    segments = []
+    for start, stop in itertools.pairwise(sorted(bounds)):
+        terms = [each.narrow(axis, start - span.start, stop - start) for span, each in slices.items() if start in span]
+        shape = list(first.shape)
+        shape[axis] = stop - start
+        segments.append(functools.reduce(operator.add, terms) if terms else new_zeros(first, shape))
+    return concat(segments, axis)
 
 
 @lowers("slice_backward")
