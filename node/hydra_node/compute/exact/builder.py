@@ -63,11 +63,13 @@ class Builder:
     Attributes:
         nodes: All nodes so far, including those that no output will need.
         constants: The constant arrays that `table` has turned into inputs of the graph, by name.
+        backward_start: The index of the first node of the backward pass, once that pass has begun.
     """
 
     def __init__(self) -> None:
         self.nodes: list[Node] = []
         self.constants: dict[str, Array] = {}
+        self.backward_start: int | None = None
         self._shared: dict[Node, int] = {}
 
     def add(
@@ -88,6 +90,8 @@ class Builder:
         # it again would cost more memory than torch does.
         if kind is not ValueKind.FLOAT or not operands:
             index = self._shared.setdefault(node, index)
+        elif operator is Operator.COPY and node == self.nodes[-1]:  # `split` asks for the same copy for each piece
+            index -= 1
         if index == len(self.nodes):
             self.nodes.append(node)
         return Value(self, View(index, shape, _dense_strides(shape), 0), kind)
@@ -141,18 +145,22 @@ class Builder:
 
     def finish(self, outputs: Mapping[str, Value]) -> Graph:
         """Return the validated graph that computes the named `outputs`, without the nodes that they do not need."""
-        needed = {value.view.node for value in outputs.values()}
-        for index in range(len(self.nodes) - 1, -1, -1):
-            if index in needed:
-                needed.update(view.node for view in self.nodes[index].operands)
-        new_index = {old: new for new, old in enumerate(sorted(needed))}
+        return pruned_graph(self.nodes, {name: value.view for name, value in outputs.items()})
 
-        def renumber(view: View) -> View:
-            return replace(view, node=new_index[view.node])
 
-        kept = [self.nodes[index] for index in new_index]
-        nodes = [replace(node, operands=tuple(map(renumber, node.operands))) for node in kept]
-        return Graph.checked(nodes, {name: renumber(value.view) for name, value in outputs.items()})
+def pruned_graph(nodes: Sequence[Node], outputs: Mapping[str, View]) -> Graph:
+    """Return the validated graph of those `nodes` that the named `outputs` need."""
+    needed = {view.node for view in outputs.values()}
+    for index in range(len(nodes) - 1, -1, -1):
+        if index in needed:
+            needed.update(view.node for view in nodes[index].operands)
+    new_index = {old: new for new, old in enumerate(sorted(needed))}
+
+    def renumber(view: View) -> View:
+        return replace(view, node=new_index[view.node])
+
+    kept = [replace(nodes[index], operands=tuple(map(renumber, nodes[index].operands))) for index in new_index]
+    return Graph.checked(kept, {name: renumber(view) for name, view in outputs.items()})
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -245,6 +253,20 @@ class Value:
         if self.view.runs() == [(self.view.size, 1)]:
             return self
         return self.builder.add(Operator.COPY, self.kind, self.shape, self)
+
+    def operands_of(self, operator: Operator) -> list[Value]:
+        """Return the tensors of this shape from which the elementwise `operator` has computed this one.
+
+        The list is empty unless this tensor is the whole result of that operator, in order.
+        """
+        nodes = self.builder.nodes
+        node = nodes[self.view.node]
+        lengths = tuple(length for length in self.shape if length > 1)
+        if node.operator is not operator or node.shape != lengths or not self.view.is_all_of(node):
+            return []
+        kinds = (ValueKind.FLOAT if nodes[view.node].dtype is DType.FLOAT else ValueKind.INT for view in node.operands)
+        pairs = zip(node.operands, kinds, strict=True)
+        return [Value(self.builder, view, kind).reshape(self.shape) for view, kind in pairs]
 
     def memory_order(self, axes: Iterable[int]) -> list[int]:
         """Return the given `axes` sorted by this tensor's strides, from the outermost in memory to the innermost."""

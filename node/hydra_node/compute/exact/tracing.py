@@ -15,9 +15,10 @@ from torch import Tensor, nn
 from torch.distributions import Distribution
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
-from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value
+from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value, pruned_graph
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.lowering.randomness import KeyedRandom
+from hydra_node.compute.exact.lowering.simplification import simplified
 from hydra_node.compute.exact.preservation import preserve_module
 from hydra_node.compute.exact.seeding import LOCK
 from hydra_node.compute.exact.symbolic import Recorder, to_array, to_frozen
@@ -96,6 +97,7 @@ def trace_gradient_and_scores(
         if not losses.requires_grad:
             raise UnsupportedModelError("the loss does not depend on any parameter that requires grad")
         total = (losses * recorder.input("weight", like_weights)).sum()
+        builder.backward_start = len(builder.nodes)
         gradients = torch.autograd.grad(total, list(trainable.values()), allow_unused=True)
         outputs = {"loss": recorder.value(total)}
         for (name, parameter), gradient in zip(trainable.items(), gradients, strict=True):
@@ -157,7 +159,8 @@ def named_scores(result: Tensor | Mapping[str, Tensor], names: Sequence[str]) ->
 
 
 def _finish(builder: Builder, outputs: Mapping[str, Value]) -> Traced:
-    graph = builder.finish(outputs)
+    views = {name: value.view for name, value in outputs.items()}
+    graph = pruned_graph(simplified(builder.nodes, views.values(), builder.backward_start), views)
     return Traced(graph, {name: array for name, array in builder.constants.items() if name in graph.inputs})
 
 

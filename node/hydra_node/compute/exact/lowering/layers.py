@@ -1,12 +1,14 @@
 """Lowerings of torch's matrix products, of layer and batch normalization, and of the cross-entropy loss."""
 
 import enum
+import functools
+import operator
 from collections.abc import Sequence
 
 from hydra_node.compute.exact.builder import UnsupportedOperatorError, Value, ValueKind, equal, gather, matmul, where
 from hydra_node.compute.exact.lowering.indexing import gather_elements
 from hydra_node.compute.exact.lowering.pointwise import rsqrt
-from hydra_node.compute.exact.lowering.reductions import mean, total
+from hydra_node.compute.exact.lowering.reductions import mean, total, without_shifts
 from hydra_node.compute.exact.lowering.registry import lowers
 from hydra_node.compute.exact.lowering.shapes import new_zeros, squeeze, unsqueeze
 
@@ -145,13 +147,22 @@ def _target_weights(target: Value, class_weights: Value | None, ignored: int) ->
     return where(counts, gather(class_weights, target), 0.0)
 
 
+def _choose(scores: Value, axis: int, target: Value) -> Value:
+    """Return the score of each target. For a log-softmax, that needs the logits, but not the other classes' scores."""
+    logits, shifts = without_shifts(scores, axis)
+    chosen = gather_elements(logits, axis, target)
+    if not shifts:
+        return chosen
+    return where((target >= 0) & (target < scores.shape[axis]), functools.reduce(operator.sub, shifts, chosen), 0.0)
+
+
 @lowers("nll_loss_forward", "nll_loss2d_forward")
 def negative_log_likelihood(
     scores: Value, target: Value, class_weights: Value | None, reduction: int, ignored: int
 ) -> tuple[Value, Value]:
     classes = min(1, scores.rank - 1)
     weights = _target_weights(target, class_weights, ignored)
-    chosen = squeeze(gather_elements(scores, classes, unsqueeze(target, classes)), classes)
+    chosen = squeeze(_choose(scores, classes, unsqueeze(target, classes)), classes)
     losses = where(equal(target, ignored), 0.0, -chosen * weights)
     total_weight = total(weights)
     if reduction == _Reduction.MEAN:

@@ -1,6 +1,8 @@
 """Lowerings of the torch operators that reduce along axes: sums, extremes, statistics and softmax."""
 
+import functools
 import math
+import operator
 from collections.abc import Sequence
 
 from hydra_node.compute.exact.builder import Value, ValueKind, concat, equal, where
@@ -156,7 +158,38 @@ def log_softmax(values: Value, axis: int, _half_to_float: bool = False) -> Value
     return values - peak - normalizer.apply(Operator.LOG)
 
 
+def without_shifts(values: Value, axis: int) -> tuple[Value, list[Value]]:
+    """Undo the subtractions of one number from each row along `axis` with which `log_softmax` ends.
+
+    Returns:
+        The tensor before them, and what was subtracted, in order, with length 1 along `axis`. Any other tensor is
+        returned as it is, with no shifts.
+    """
+    match values.operands_of(Operator.SUBTRACT):
+        case [shifted, last] if not last.view.strides[axis]:
+            match shifted.operands_of(Operator.SUBTRACT):
+                case [logits, first] if not first.view.strides[axis]:
+                    return logits, [first.narrow(axis, 0, 1), last.narrow(axis, 0, 1)]
+    return values, []
+
+
+def _sum_of_one_hot(values: Value, axis: int) -> Value | None:
+    """Return the sum along `axis` without a pass over `values`, if those are the gradient of the cross-entropy."""
+    nodes = values.builder.nodes
+    match values.operands_of(Operator.WHERE):
+        case [is_target, chosen, other] if other.view == values.builder.constant(0.0).expand(values.shape).view:
+            match is_target.operands_of(Operator.EQUAL):
+                case [labels, target] if not (target.view.strides[axis] or chosen.view.strides[axis]):
+                    is_range = nodes[labels.view.node].operator is Operator.RANGE and labels.view.offset == 0
+                    if is_range and labels.view.strides[axis] == sum(labels.view.strides) == 1:
+                        target, chosen = target.narrow(axis, 0, 1), chosen.narrow(axis, 0, 1)
+                        return where((target >= 0) & (target < values.shape[axis]), chosen, 0.0)
+    return None
+
+
 @lowers("_log_softmax_backward_data")
 def log_softmax_backward(gradient: Value, result: Value, axis: int, _dtype: object) -> Value:
-    gradient_sum = gradient.sum([axis])
-    return gradient - result.apply(Operator.EXP) * gradient_sum
+    gradient_sum = _sum_of_one_hot(gradient, axis) or gradient.sum([axis])
+    # The cross-entropy does not need the result, which is as wide as a vocabulary, so it is not stored for this either.
+    logits, shifts = without_shifts(result, axis)
+    return gradient - functools.reduce(operator.sub, shifts, logits).apply(Operator.EXP) * gradient_sum

@@ -45,9 +45,11 @@ def transpose_matrix(values: Value) -> Value:
     """Transpose a traced matrix, like `Tensor.t`.
 
     The result of a matrix product is transposed by swapping its factors, so that a weight's gradient is laid out like
-    the weight.
+    the weight. The backward pass does not do that to an activation, which it would have to compute again.
     """
     source = values.builder.nodes[values.view.node]
+    if values.view.node < (values.builder.backward_start or 0):
+        return transpose(values, 0, -1)
     if source.operator is Operator.MATMUL and source.shape == (1, *values.shape) and values.view.is_all_of(source):
         left, right = (Value(values.builder, view, ValueKind.FLOAT) for view in source.operands)
         return matmul(right, left).reshape(values.shape[::-1])
