@@ -16,15 +16,15 @@ def executor(
 
     Args:
         frozen: The inputs that never change, such as a base model's weights.
-        device: `CPU`, `REFERENCE`, or an OpenCL device such as "opencl:0".
+        device: `CPU`, `REFERENCE`, or a GPU such as "cuda:0" or "opencl:0".
         threads: The number of threads that the CPU's kernels use.
         cache_weights: Whether the CPU's kernels keep the frozen operands of matrix products in quantized form, which
             takes about 4 bytes for each element. Otherwise those are quantized for each product, which takes longer.
 
     Raises:
-        DeviceError: The OpenCL device does not exist, or cannot compile the kernels.
+        DeviceError: The GPU does not exist, or cannot give the right bits.
     """
-    # Each implementation needs one of Numba, torch and pyopencl, which are slow to import or optional.
+    # Each implementation needs Numba, torch or a GPU's driver, which are slow to import or optional.
     if device == CPU:
         from hydra_node.compute.exact.fused.executor import FusedExecutor
 
@@ -33,9 +33,9 @@ def executor(
         from hydra_node.compute.exact.reference import ReferenceExecutor
 
         return ReferenceExecutor(frozen, REFERENCE)
-    from hydra_node.compute.exact.opencl.executor import OpenCLExecutor
+    from hydra_node.compute.exact.gpu.executor import GpuExecutor
 
-    return OpenCLExecutor.on(device, frozen)
+    return GpuExecutor(frozen, device)
 
 
 def memory_bytes(graphs: Iterable[Graph], encodings: Mapping[str, Encoding], *, cache_weights: bool = True) -> int:

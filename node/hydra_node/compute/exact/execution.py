@@ -27,6 +27,8 @@ Set it to throttle or cancel the computations of the current thread. It may slee
 `concurrent.futures.CancelledError`, which leaves the output arrays partly updated.
 """
 
+_DTYPES = {dtype: np.dtype(dtype.value) for dtype in DType}
+
 
 class DeviceError(HydraError):
     """A GPU is missing, has failed, or cannot run a graph.
@@ -145,12 +147,12 @@ def _check_arrays(types: Mapping[str, TensorType], arrays: Mapping[str, Frozen])
     for name, expected in types.items():
         array = arrays.get(name)
         if isinstance(array, CompactWeight):
-            dtype = DType.FLOAT.value
+            dtype = _DTYPES[DType.FLOAT]
         elif not isinstance(array, np.ndarray):
             raise HydraError(f"there is no array for {name!r}", expected=str(expected))
         elif not (array.flags.c_contiguous and array.flags.aligned):
             raise HydraError(f"{name!r} is not contiguous and aligned", remedy="pass a copy of it")
         else:
-            dtype = str(array.dtype)
-        if (dtype, array.shape) != expected:
+            dtype = array.dtype
+        if dtype != _DTYPES[expected.dtype] or array.shape != expected.shape:
             raise HydraError(f"{name!r} is {dtype}{list(array.shape)}", expected=str(expected))

@@ -76,7 +76,7 @@ def check(device: str = CPU) -> None:
 
     Raises:
         SelfTestError: A result differs.
-        DeviceError: An OpenCL device fails.
+        DeviceError: A GPU fails.
     """
     for vector in vectors():
         graph, inputs, frozen = vector.decode()
