@@ -25,6 +25,7 @@ from hydra_validator.committee.scheduler import SandboxScheduler
 from hydra_validator.scoring.feature_store import PIECE
 from tests.support import escapes
 from tests.support.escapes import Targets
+from tests.support.exact import fake_cards
 from tests.support.exact.opencl import DEVICE, require_opencl
 from tests.support.validator.recorded_job import RecordedJob, recorded_job
 from tests.support.validator.scripted_swarm import DATA
@@ -62,6 +63,15 @@ def test_the_sandbox_of_trainers_gateways_and_verifiers(job: RecordedJob, target
             sandbox.read(partial(escapes.read_block, job.add(b"another job's data")))
         with pytest.raises(StorageError, match="may not write"):
             sandbox.read(partial(escapes.keep, "forever"))
+
+
+def test_the_sandbox_for_cuda(job: RecordedJob, targets: Targets, monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
+    fake_cards.install_in_sandboxes(monkeypatch, tmp_path, fake_cards.FakeCard())
+    with JobSandbox() as sandbox:
+        model, _ = sandbox.open(job.ipfs, job.job.spec, WorkerOptions(device="cuda:0"))
+        assert model.gradient(DATA.draw_first(job.job.spec, 4)).vector.any() and model.device == "cuda:0"
+        assert sandbox.read(partial(escapes.attempt, targets)) == []
+        assert sandbox.read(partial(escapes.fork)) == 0
 
 
 def test_an_export_holds_no_code(job: RecordedJob, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -46,8 +46,8 @@ class ValidatorOptions(Options):
     """Lowest pay for storing a GB for 30 days. Default: 0.02 tokens."""
     annual_return: Annotated[float, Meta(ge=0, le=1_000_000)] = 5.0
     """Lowest yearly return on allocated stake, in percent."""
-    device: str = "cpu"
-    """Device for audits: "cpu", or "opencl:N" for a GPU."""
+    device: str = ""
+    """Device for audits: auto, cpu, or cards such as cuda:0. Default: the setting `device`."""
     no_announce: bool = False
     """Do not publish the node's address on chain, even if it is public or the chain is local."""
 
@@ -72,7 +72,7 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
     node = WalletNode(session)
     if session.config.announce:
         options.reject_changed("--announce", "no_announce")
-    device = _checked_device(options.device)
+    device = _checked_device(options.device or session.device)
     chain = session.connect(signing=True, daemon=True)
 
     def wei(amount: Amount) -> int | None:
@@ -103,7 +103,7 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
     return session.start(work, daemon=chain)
 
 
-def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
+def verify(client: Client, job: int, *, device: str = "") -> ResultChecked:
     """Recompute the latest result of a job or campaign. This needs no stake or wallet.
 
     On a hosted network, a campaign's result can be checked until one of its submissions is withdrawn.
@@ -111,7 +111,7 @@ def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
     Args:
         client: The client whose chain and network to use.
         job: The ID of the training job or campaign.
-        device: Where to recompute gradients: "cpu", or "opencl:N" for a GPU.
+        device: Where to recompute gradients: "auto", "cpu", or cards such as "cuda:0". Default: the setting `device`.
 
     Returns:
         Whether the result on chain is correct, and whether it is worth appealing.
@@ -127,7 +127,7 @@ def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
     async def check(report: Listener) -> ResultChecked:
         async with WalletNode(client.session).ephemeral(chain) as host:
             await require_reader(host, chain, job)
-            services = Services.create(host, chain, report, _checked_device(device))
+            services = Services.create(host, chain, report, _checked_device(device or client.session.device))
             event, opinion, cause = await validator.verify(services, job, collection)
         hint = cause and f"; {cause}"
         checked = ResultChecked(
@@ -151,7 +151,7 @@ def _checked_device(device: str) -> str:
 
     The CPU is not tested until the first job, because the test loads libraries that an idle validator does not need.
     """
-    if device == "cpu":
+    if device in ("auto", "cpu"):
         return device
     from hydra_node.compute.exact import devices
 

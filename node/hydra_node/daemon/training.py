@@ -109,7 +109,9 @@ async def train_within(
     Changes to the limits take effect while it runs. The trainer's status is published for `volunteer status` and, on a
     hosted network, for the organizer. `me` is this process's entry in the registry, which lists the trainer's jobs.
     """
-    governor = Governor(limits, Activity.starting(limits.home, session.wallet_name, host.directory))
+    activity = Activity.starting(limits.home, session.wallet_name, host.directory)
+    # A trainer that shares its work with browsers bans them by its own results, which only a CPU's may do.
+    governor = Governor(limits, activity, uses_cards=not options.remote)
     governed = replace(options, pause_reason=lambda: options.pause_reason() or governor.pause_reason)
     lines = ProgressLines(report, client.currency)
 

@@ -10,7 +10,7 @@ from hydra_node.system.processes import python_command
 
 START_SECONDS = 30.0
 _START = ("-m", "hydra_node", "volunteer", "start", "--no-train", "--foreground", "--json")
-_SHARED_SETTINGS = ("HYDRA_LOG", "HYDRA_TRUSTED_MODELS")
+_SHARED_SETTINGS = ("HYDRA_DEVICE", "HYDRA_LOG", "HYDRA_TRUSTED_MODELS")
 
 
 @dataclass(frozen=True, slots=True)

@@ -273,6 +273,7 @@ class ServiceProcess(SupervisedProcess):
         environment = environment_for(self.home) | {
             "HYDRA_RPC": self.folder.access(self.service).url,
             "HYDRA_DEPLOYMENT": str(self.folder.deployment_file),
+            "HYDRA_DEVICE": settings.read_setting(self.folder.path.parent, "device"),  # the owner's, from another home
             "HYDRA_ON_BATTERY": "yes",  # other people's tabs depend on the page's trainer, and nobody sees it pause
             "HYDRA_WALLET": self.service.value,
             "HYDRA_LISTEN": f"{reach.listen_host(self.folder.options())}:0",

@@ -183,7 +183,8 @@ def judge(ipfs: IpfsClient, job: TrainingJob, model: FlatModel, case: Accusation
         check_signed(step, case.swarms, case.wallets, model.size)
         sampler_after(job.spec, state, step.record)  # bounds the work
         slashed = {peer for peer, wallet in case.wallets.items() if wallet in case.slashed}
-        found = _find_culprits(job, model, accused_part, state, slashed)
+        with model.on_cpu():  # an acquittal costs the accuser, and a card may share a flaw with the accused's
+            found = _find_culprits(job, model, accused_part, state, slashed)
     except InvalidEvidenceError, InvalidStepError:
         return Judgment()
     offenses = {case.wallets[peer]: offense for peer, offense in found.items()}

@@ -26,6 +26,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Note, Progress
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.runner.checkpoints import KeptCheckpoints
+from hydra_node.system.sandbox.device_names import own_device
 
 CHECKPOINT_SECONDS = 60.0
 PROGRESS_SECONDS = 5.0
@@ -109,7 +110,10 @@ def train_alone(
     saved = KeptCheckpoints(folder / RESUME_FOLDER)
     program = open_program(ipfs, spec)
     samples, _ = open_samples(ipfs, program).split(spec)
-    model = profiler.build_model_within_memory(program, vectors=STATE_VECTORS + 1, threads=threads, states=states)
+    device = own_device.get()()
+    model = profiler.build_model_within_memory(
+        program, device, vectors=STATE_VECTORS + 1, threads=threads, states=states
+    )
     state = _load(saved, model)
     if state.step:
         report(Note(f"resuming after step {state.step:,}"))

@@ -132,7 +132,8 @@ class ReplayActor:
 
     def open(self, inputs: SharedInputs, spec: TrainingSpec) -> None:
         """Load the job's program and dataset into the actor's sandbox. Call this before `advance`."""
-        self._model, self._samples = self._sandbox.open(_SharedInputsClient(inputs), spec, WorkerOptions())
+        worker = WorkerOptions(device="cpu")  # the actor reserves no GPU
+        self._model, self._samples = self._sandbox.open(_SharedInputsClient(inputs), spec, worker)
 
     def advance(self, state: NDArray[np.uint8], task: ReplayTask) -> NDArray[np.uint8]:
         """Recompute the training steps of `task` from a serialized `state`, and return the resulting state, serialized.

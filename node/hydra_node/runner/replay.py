@@ -1,7 +1,8 @@
 """The audit itself: recompute one training step, and name whoever signed something false.
 
 Validators, jurors and `hydra-node job verify` all call `replay`. It is exact, so they agree. It reads only what is
-signed and the job's spec, so an accuser cannot frame anybody by changing the rest of a record.
+signed and the job's spec, so an accuser cannot frame anybody by changing the rest of a record. A GPU can only
+find a gradient true: the CPU recomputes any gradient that seems false.
 """
 
 from collections.abc import Iterator
@@ -17,7 +18,7 @@ from hydra_node.compute.data.sampler import InvalidPositionError, Sampler
 from hydra_node.compute.data.sampler_state import InvalidPlanError, SamplerState, count_positions
 from hydra_node.compute.data.samples import InvalidSamplesError, SampleSource
 from hydra_node.compute.engine.contribution import attachment, contribution
-from hydra_node.compute.engine.model import Gradient, Model
+from hydra_node.compute.engine.model import Gradient, Model, confirm_on_cpu
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim.optimizers import Vector, norm
 from hydra_node.compute.spec import EngineSpec
@@ -88,8 +89,7 @@ def replay_in_parts(
     weights = record.weights
     for index, peer in enumerate(record.contributors):
         if record.samples[index] and peer not in culprits:
-            computed = _recompute(model, samples, state, record, peer)
-            offense = _judge_contribution(record, index, computed)
+            computed, offense = _audit(model, samples, state, record, peer)
             if offense is not None:
                 culprits[peer] = offense
             vectors.sum_into(total, [computed.vector], [weights[index]], initial=total)
@@ -110,8 +110,7 @@ def replay_contribution(
 
     The step's signatures must have been checked. A full `replay` convicts whomever this convicts.
     """
-    computed = _recompute(model, samples, state, record, peer)
-    offense = _judge_contribution(record, record.contributors.index(peer), computed)
+    _, offense = _audit(model, samples, state, record, peer)
     return ReplayVerdict({} if offense is None else {peer: offense})
 
 
@@ -136,6 +135,18 @@ def sampler_after(spec: EngineSpec, state: TrainState, record: StepRecord) -> Sa
         return state.sampler_state.after(record.ranges, record.contributors, spec.global_batch)
     except InvalidPlanError as error:
         raise InvalidStepError(f"step {record.step} has an invalid plan: {error.what}") from error
+
+
+def _audit(
+    model: Model, samples: SampleSource, state: TrainState, record: StepRecord, peer: str
+) -> tuple[Gradient, Offense | None]:
+    """Return the contribution that `peer` should have signed, and its offense, which only the CPU can establish."""
+
+    def compute() -> tuple[Gradient, Offense | None]:
+        computed = _recompute(model, samples, state, record, peer)
+        return computed, _judge_contribution(record, record.contributors.index(peer), computed)
+
+    return confirm_on_cpu(model, compute, lambda found: found[1] is None)
 
 
 def _recompute(model: Model, samples: SampleSource, state: TrainState, record: StepRecord, peer: str) -> Gradient:

@@ -7,15 +7,20 @@ The child's CPU time and memory are limited by what was counted for the job (`Re
 low: subnormal numbers or scattered reads make a valid graph over 30 times slower. The limits are in CPU time, so a
 machine that sleeps, is busy or has a CPU limit comes no closer to them.
 
+Waiting for a GPU takes no CPU time, so there the limit is on the time that this process sees pass. A card that fails,
+errs or exceeds a limit is given up, and a new child repeats the whole call on the other cards or on the CPU.
+
 Example:
     >>> with JobSandbox() as sandbox:
     ...     model, samples = sandbox.open(host.ipfs, spec, WorkerOptions())
     ...     gradient = model.gradient(samples.draw_first(spec, 32))
 """
 
+import contextlib
 import logging
+import math
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import CancelledError
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -26,10 +31,12 @@ from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
 from hydra_node.compute.engine import profiler, state_cache
 from hydra_node.compute.engine.manifest import MicroBatch, ProgramLayout
-from hydra_node.compute.engine.model import Gradient, Model, spare_memory
+from hydra_node.compute.engine.model import Gradient, Model, device_for, spare_memory
 from hydra_node.compute.engine.precompile import compile_kernels
 from hydra_node.compute.engine.workload import WorkerOptions
-from hydra_node.compute.exact.execution import CPU, cancellation_check
+from hydra_node.compute.exact import devices
+from hydra_node.compute.exact.execution import CPU, DeviceError, WrongResultError, cancellation_check
+from hydra_node.compute.exact.guard import CardFault
 from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, input_bytes, max_stored_bytes
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
@@ -39,9 +46,10 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.sandbox_pipe import BlockService
 from hydra_node.runner import sandboxed
 from hydra_node.runner.sandboxed import JobSummary
-from hydra_node.system import allocator
+from hydra_node.system import allocator, filesystem
 from hydra_node.system.sandbox import wire
 from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
+from hydra_node.system.sandbox.device_names import AUTO, drivers_of
 from hydra_node.system.sandbox.process import (
     CallLimits,
     LimitExceededError,
@@ -61,11 +69,15 @@ RESERVE_SECONDS = 10.0  # the total by which gradients may exceed their time, un
 BASE_SECONDS = 30.0  # for reading even the smallest file
 BASE_BYTES = 10**9  # for the libraries and the dataset's cache
 COMPILE_SECONDS = 1800.0  # for the kernels after an installation, or for a graph in a GPU's driver
-DRIVER_THREADS = 64  # with which a driver may compute or wait
+DRIVER_BYTES = 3 * 10**9  # for a GPU's driver and compiler
+GPU_TIME_TOLERANCE = 64  # a card's products are far faster than its memory, which most other operations wait for
+GPU_RESERVE_SECONDS = 60.0  # time passes also while other programs have the card or the CPU
 
 _CHAIN_SECONDS = 6.0  # the executor's limit on compiling a graph's elementwise chains, and the chain that exceeds it
 _SECONDS_PER_RUN = 5e-3  # of Python around a graph, and in addition for each of its weights:
 _SECONDS_PER_TENSOR = 1e-4
+_SECONDS_PER_GPU_RUN = 0.25  # for its launches
+_SLOWEST_COPYING = 10**8  # bytes of trained weights or their gradient per second, to or from a GPU
 _SECONDS_PER_SAMPLE = 0.1  # each may lie in another shard
 _SLOWEST_PARSING = 10**5  # bytes of graphs or samples per second
 _SLOWEST_LOADING = 10**7  # bytes of weights per second
@@ -86,7 +98,9 @@ def reading_limits(spec: TrainingSpec, input_bytes: int, samples: int = 0) -> Ca
 
 @dataclass
 class ResourceBudget:
-    """The CPU time and memory that a job's sandbox may use for gradients. A job that exceeds them is given up.
+    """The time and memory that a job's sandbox may use for gradients. A job that exceeds them is given up.
+
+    On the CPU, all seconds are CPU time. On a GPU, they are the time that passes, apart from the owner's pauses.
 
     Each gradient is allowed a time that follows from its number of operations. Overruns are taken from one `reserve`
     that all gradients share, and faster gradients refill it. A fixed margin for each gradient would instead let a job
@@ -96,56 +110,74 @@ class ResourceBudget:
         spec: The job's spec.
         summary: The job's operations and memory, as the sandbox has counted them.
         worker: The device, threads and limits with which the sandbox computes.
-        speed: The operations that this machine computes in one CPU second.
-        reserve: The CPU seconds that remain for overruns, at most `RESERVE_SECONDS`.
-        extra_seconds: CPU seconds that every gradient may take in addition.
+        speed: The operations that this machine computes in one CPU second, or its slowest card in one second.
+        reserve: The seconds that remain for overruns, at most `RESERVE_SECONDS` or `GPU_RESERVE_SECONDS`.
+        extra_seconds: Seconds that every gradient may take in addition.
     """
 
     spec: TrainingSpec
     summary: JobSummary
     worker: WorkerOptions
     speed: float
-    reserve: float = field(default_factory=lambda: RESERVE_SECONDS)
+    reserve: float = field(init=False)
     extra_seconds: float = 0.0
     _used_buckets: set[tuple[int, bool]] = field(default_factory=set)
+
+    def __post_init__(self) -> None:
+        self.reserve = self._full_reserve = GPU_RESERVE_SECONDS if self.is_on_gpu else RESERVE_SECONDS
+
+    @property
+    def is_on_gpu(self) -> bool:
+        """Whether the sandbox computes on one or more cards."""
+        return devices.is_gpu(self.worker.device)
 
     @property
     def memory(self) -> int:
         """The bytes that the sandbox may use for the model, in addition to those for reading the job's files."""
         counted = self.spec.frozen_bytes + profiler.vector_bytes(self.spec.parameters, 0) + self.summary.working_bytes
-        copies = 1 if self.worker.device == CPU else 2  # a device's memory may be the machine's
+        copies = 2 if self.is_on_gpu else 1  # a device's memory may be the machine's
         return MEMORY_TOLERANCE * (copies * counted + spare_memory(self.worker.threads))
 
+    def counted_seconds(self, buckets: Sequence[int], *, is_whole: bool = True) -> float:
+        """Return the seconds that one thread or card needs for a gradient at `speed`. See `seconds`."""
+        counted = sum(self.summary.operations[bucket] for bucket in buckets) / self.speed
+        return counted if is_whole else counted * self.summary.frozen_share
+
     def seconds(self, buckets: Sequence[int], *, is_whole: bool = True) -> float:
-        """Return the most CPU seconds that one gradient may take, including the reserve.
+        """Return the most seconds that one gradient may take, including the reserve.
 
         `buckets` has the padded sample length of each of its micro-batches, which selects the graph that runs. Unless
         it `is_whole`, only the graph's frozen layers run.
         """
         manifest = self.summary.manifest
-        is_on_cpu = self.worker.device == CPU
-        counted = sum(self.summary.operations[bucket] for bucket in buckets) / self.speed
-        counted *= 1 if is_whole else self.summary.frozen_share
-        threads = self.worker.threads if is_on_cpu else DRIVER_THREADS  # a thread spins while it waits for another
+        counted = self.counted_seconds(buckets, is_whole=is_whole)
         overhead = _SECONDS_PER_RUN + _SECONDS_PER_TENSOR * (len(manifest.parameters) + len(manifest.frozen))
-        running = threads * (TIME_TOLERANCE * counted + (1 + len(buckets)) * overhead)
+        if self.is_on_gpu:
+            overhead += _SECONDS_PER_GPU_RUN + 4 * self.spec.parameters / _SLOWEST_COPYING
+            running = GPU_TIME_TOLERANCE * counted + (1 + len(buckets)) * overhead
+        else:  # a thread spins while it waits for another
+            running = self.worker.threads * (TIME_TOLERANCE * counted + (1 + len(buckets)) * overhead)
 
         # A graph's first run quantizes the frozen weights, and compiles.
-        first_run = self.spec.frozen_bytes / _SLOWEST_LOADING + (_CHAIN_SECONDS if is_on_cpu else COMPILE_SECONDS)
+        first_run = self.spec.frozen_bytes / _SLOWEST_LOADING + (COMPILE_SECONDS if self.is_on_gpu else _CHAIN_SECONDS)
         first_runs = len({(bucket, is_whole) for bucket in buckets} - self._used_buckets)
         return self.reserve + self.extra_seconds + running + first_run * first_runs
 
     def charge(self, buckets: Sequence[int], spent: float, *, is_whole: bool = True) -> None:
-        """Record that a gradient took `spent` CPU seconds: an overrun shrinks `reserve`, and time saved refills it.
+        """Record that a gradient took `spent` seconds: an overrun shrinks `reserve`, and time saved refills it.
 
         `seconds` explains the other arguments.
         """
-        self.reserve = min(RESERVE_SECONDS, self.seconds(buckets, is_whole=is_whole) - spent)
+        self.reserve = min(self._full_reserve, self.seconds(buckets, is_whole=is_whole) - spent)
         self._used_buckets.update((bucket, is_whole) for bucket in buckets)
 
 
 class RunawayJobError(HydraError):
     """A training job takes far more CPU time or memory than its graphs should need, or crashes every sandbox."""
+
+
+class TooSlowWithoutGpuError(HydraError):
+    """A trainer has lost its GPU, and its CPU would take too long for its share of a step."""
 
 
 class CacheGrant(NamedTuple):
@@ -164,9 +196,14 @@ class _Job:
     """What a new child needs in order to take over.
 
     Attributes:
+        device: What is left of `worker.device`: "auto" until that is resolved, the cards that still work, or "cpu".
         vectors: The model-sized buffers that the parent has yet to allocate.
-        has_overrun: Whether a child has exceeded its limits.
+        has_overrun: Whether a child on the CPU has exceeded its limits.
         is_on_fallback: Whether it now runs on one CPU thread, whatever `worker` says.
+        is_worth_gpu: Whether the job has been found large enough for "auto" to look for cards.
+        has_overrun_on_gpu: Whether a child on a GPU has exceeded its limits.
+        has_lost_card: Whether a card has been given up.
+        is_confirming: Whether it runs on the CPU for now, to check a GPU's result.
     """
 
     blocks: BlockService
@@ -174,9 +211,14 @@ class _Job:
     input_bytes: int
     worker: WorkerOptions
     cache: CacheGrant
+    device: str
     vectors: int = profiler.TRAINER_VECTORS
     has_overrun: bool = False
     is_on_fallback: bool = False
+    is_worth_gpu: bool = False
+    has_overrun_on_gpu: bool = False
+    has_lost_card: bool = False
+    is_confirming: bool = False
 
 
 class JobSandbox:
@@ -185,13 +227,16 @@ class JobSandbox:
     Calls block, and run one at a time.
 
     Attributes:
-        cpu_seconds: The CPU time of the children's calls so far, without loading.
+        cpu_seconds: The CPU time of the children's calls so far, without loading. A gradient on a GPU counts as if all
+            threads were busy while it ran.
+        patience: The most seconds for which the CPU may compute one gradient in place of a card that was given up.
         is_closed: Whether `close` was called. Calls then raise `concurrent.futures.CancelledError`.
     """
 
     def __init__(self, *, extra_seconds: float = 0.0) -> None:
         self._extra_seconds = extra_seconds  # see `ResourceBudget`
         self.cpu_seconds = 0.0
+        self.patience = math.inf
         self.is_closed = False
         self._job: _Job | None = None
         self._reach = DeviceAccess.CPU
@@ -222,7 +267,7 @@ class JobSandbox:
             InsufficientMemoryError: The memory that the job is estimated to need is not available.
             HydraError: An input is invalid or unavailable, or this machine's arithmetic is wrong.
         """
-        worker = replace(worker, remote=None, device=worker.device if worker.device != "auto" else CPU)
+        worker = replace(worker, remote=None)
         with self._turn:
             if self._job is not None and (self._job.spec, self._job.worker) != (spec, worker):
                 self._kill()
@@ -232,11 +277,40 @@ class JobSandbox:
                 # The limit of `pin_inputs`, for a dataset that is not pinned but fetched as the child reads it.
                 blocks = BlockService(ipfs, max_bytes=max_stored_bytes(size, roots=2))
                 blocks.allow(spec.program, spec.dataset)
-                self._job = _Job(blocks, spec, size, worker, cache or CacheGrant())
+                device = CPU if worker.device == AUTO and not drivers_of(AUTO) else worker.device
+                self._job = _Job(blocks, spec, size, worker, cache or CacheGrant(), device)
             summary = self._retry(lambda _job, budget: budget.summary)
         program = _SandboxedProgram(spec, summary.manifest, summary, self)
         train, _ = LazySamples(summary.samples, self._read_samples).split(spec)
         return _SandboxedModel(program, program.read_parameters(), worker.threads), train
+
+    @property
+    def device(self) -> str:
+        """The device on which the open job's next gradient is computed: "cpu", or cards such as "cuda:0,cuda:1"."""
+        job = self._job
+        return CPU if job is None or job.is_confirming or job.device == AUTO else job.device
+
+    @contextlib.contextmanager
+    def on_cpu(self) -> Iterator[None]:
+        """Return a context in which the open job runs on the CPU. A child on a GPU is replaced for that time."""
+        with self._turn:
+            job = self._job
+            if job is None or not devices.is_gpu(self.device):
+                yield
+                return
+            self._kill()
+            job.is_confirming = True
+            try:
+                yield
+            finally:
+                job.is_confirming = False
+                self._kill()
+
+    def reject_cards(self, error: WrongResultError) -> None:
+        """Give up the open job's cards for good, because the caller has found the `error` in their result."""
+        with self._turn:
+            if self._job is not None and devices.is_gpu(self._job.device):
+                self._give_up(self._job, [CardFault.of(card, error) for card in self._job.device.split(",")])
 
     def counted_bytes(self) -> int:
         """Return the estimated memory for training or replaying the open job, in this process and its sandbox."""
@@ -268,21 +342,29 @@ class JobSandbox:
         return self._retry(attempt)
 
     def compute[T](self, call: partial[T], buckets: Sequence[int], *, is_whole: bool = True) -> T:
-        """Run the gradient computation `call` in the sandbox within the job's CPU time budget, and return its result.
+        """Run the gradient computation `call` in the sandbox within the job's time budget, and return its result.
 
         `buckets` has the padded sample length of each micro-batch, from which the allowed time follows. Unless
         it `is_whole`, the call runs only the frozen layers.
+
+        Raises:
+            TooSlowWithoutGpuError: The job's cards have been given up, and the CPU would exceed `patience`.
         """
 
         def attempt(job: _Job, budget: ResourceBudget) -> T:
-            child = self._running_child()
-            started = child.cpu_time.user
             # Charging the overdraft afterwards also catches calls that end between two checks of the limits.
-            seconds = max(1.0, budget.seconds(buckets, is_whole=is_whole))
-            result = self._ask(call, _limits(job, budget)._replace(seconds=seconds))
-            budget.charge(buckets, child.cpu_time.user - started, is_whole=is_whole)
+            limits = _limits(job, budget)._replace(seconds=max(1.0, budget.seconds(buckets, is_whole=is_whole)))
+            if budget.is_on_gpu:
+                result, spent = self._time_on_gpu(job, call, limits)
+                overrun = f"{GPU_TIME_TOLERANCE} times their counted time"
+            else:
+                if job.has_lost_card:
+                    self._require_keeping_up(budget, budget.counted_seconds(buckets, is_whole=is_whole))
+                result, spent = self._time_on_cpu(call, limits)
+                overrun = f"{TIME_TOLERANCE} times their counted CPU time"
+            budget.charge(buckets, spent, is_whole=is_whole)
             if budget.reserve < 0:
-                raise LimitExceededError(f"its gradients took over {TIME_TOLERANCE} times their counted CPU time")
+                raise LimitExceededError(f"its gradients took over {overrun}")
             return result
 
         cancellation_check.get()()
@@ -302,6 +384,30 @@ class JobSandbox:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _time_on_cpu[T](self, call: partial[T], limits: CallLimits) -> tuple[T, float]:
+        child = self._running_child()
+        started = child.cpu_time.user
+        return self._ask(call, limits), child.cpu_time.user - started
+
+    def _time_on_gpu[T](self, job: _Job, call: partial[T], limits: CallLimits) -> tuple[T, float]:
+        """Return the result of a call, and its seconds without the pauses that the owner's CPU limit asks for."""
+        child = self._running_child()
+        started, counted = child.awake_seconds, self.cpu_seconds
+        busy_share = job.worker.cpu_limit
+        result = self._ask(call, limits._replace(seconds=limits.seconds / busy_share, clock=TimeBasis.AWAKE))
+        spent = (child.awake_seconds - started) * busy_share
+        self.cpu_seconds = counted + spent * job.worker.threads
+        return result, spent
+
+    def _require_keeping_up(self, budget: ResourceBudget, counted_seconds: float) -> None:
+        seconds = counted_seconds / (budget.worker.threads * budget.worker.cpu_limit)
+        if seconds > self.patience:
+            raise TooSlowWithoutGpuError(
+                f"without its GPU, this machine would need {seconds:,.0f} s for its share of a step",
+                expected=f"at most {self.patience:,.0f} s",
+                remedy="to check the GPU, run: hydra-node doctor",
+            )
+
     def _read_samples(self, indices: Indices) -> Samples:
         return self.read(partial(sandboxed.read_samples, indices), len(indices))
 
@@ -315,22 +421,63 @@ class JobSandbox:
                 try:
                     self._budget = self._budget or self._load(job)
                     return attempt(job, self._budget)
-                except LimitExceededError as error:
+                except (SandboxFailedError, DeviceError) as error:
                     self._kill()
-                    if job.has_overrun:
-                        self._rule_out_machine()
-                        raise RunawayJobError(f"the job costs far more than it states: {error.what}") from error
-                    # The cause may be a driver, threads that wait for each other, or a CPU that has slowed down.
-                    # One thread in a new child, which measures the CPU again, rules these out.
-                    job.has_overrun = job.is_on_fallback = True
-                    _log.warning("the job exceeded its limits (%s); continuing on one CPU thread", error.what)
-                except SandboxFailedError as error:
-                    crashes += 1
-                    if crashes == MAX_CRASHES:
-                        self._rule_out_machine()
-                        raise RunawayJobError(f"the job crashed {crashes} sandboxes in a row: {error.what}") from error
-                    job.is_on_fallback |= crashes == MAX_CRASHES - 1  # in case it is the driver that crashes
-                    _log.warning("replacing the job's sandbox, because %s", error.what)
+                    if self._reach is not DeviceAccess.CPU:
+                        self._blame_cards(job, error, has_crashed=crashes > 0)
+                        crashes = int(job.device != CPU)
+                    elif isinstance(error, LimitExceededError):
+                        self._blame_overrun(job, error)
+                    else:
+                        crashes += 1
+                        self._blame_crash(job, error, crashes)
+
+    def _blame_overrun(self, job: _Job, error: LimitExceededError) -> None:
+        if job.has_overrun:
+            self._rule_out_machine()
+            raise RunawayJobError(f"the job costs far more than it states: {error.what}") from error
+        # The cause may be threads that wait for each other, or a CPU that has slowed down. One thread in a new child,
+        # which measures the CPU again, rules these out.
+        job.has_overrun = job.is_on_fallback = True
+        _log.warning("the job exceeded its limits (%s); continuing on one CPU thread", error.what)
+
+    def _blame_crash(self, job: _Job, error: HydraError, crashes: int) -> None:
+        if crashes == MAX_CRASHES:
+            self._rule_out_machine()
+            raise RunawayJobError(f"the job crashed {crashes} sandboxes in a row: {error.what}") from error
+        job.is_on_fallback |= crashes == MAX_CRASHES - 1  # in case it is the threads that crash
+        _log.warning("replacing the job's sandbox, because %s", error.what)
+
+    def _blame_cards(self, job: _Job, error: HydraError, *, has_crashed: bool) -> None:
+        """Give up the card that has raised an error, or all cards if their sandbox has failed for the second time.
+
+        Nothing that happens on a GPU is held against the job, since the driver or another program may be the cause.
+        """
+        cards = job.device.split(",")
+        if isinstance(error, DeviceError):
+            name, _, reason = error.what.partition(" ")  # from the child, which may name anything
+            is_wrong = isinstance(error, WrongResultError)
+            self._give_up(job, [CardFault(card, reason, is_wrong) for card in ([name] if name in cards else cards)])
+            return
+        is_overrun = isinstance(error, LimitExceededError)
+        if has_crashed or (is_overrun and job.has_overrun_on_gpu):
+            cause = "it is busy, or too slow or small for the job" if is_overrun else "its driver fails in the sandbox"
+            reason = f"{cause} ({error.what}); to check it, run: hydra-node doctor"
+            self._give_up(job, [CardFault("cuda" if card == AUTO else card, reason) for card in cards])
+            return
+        job.has_overrun_on_gpu |= is_overrun
+        _log.info("replacing the job's sandbox on the GPU, because %s", error.what)
+
+    def _give_up(self, job: _Job, faults: Sequence[CardFault]) -> None:
+        """Go on without some cards, in a new child. That frees their memory, and on the CPU it is confined further."""
+        self._kill()
+        for fault in faults:
+            devices.report_fault(fault)
+        if job.cache.folder and any(fault.is_wrong for fault in faults):
+            filesystem.discard(job.cache.folder)  # or a later process, which tries the card again, would read it
+        faulty = {fault.card for fault in faults}
+        job.device = ",".join(card for card in job.device.split(",") if card not in {*faulty, AUTO}) or CPU
+        job.has_lost_card = True
 
     def _rule_out_machine(self) -> None:
         """Raise SandboxFailedError if a child fails even without the job.
@@ -346,28 +493,46 @@ class JobSandbox:
             self._kill()
 
     def _load(self, job: _Job) -> ResourceBudget:
-        worker = replace(job.worker, device=CPU, threads=1) if job.is_on_fallback else job.worker
-        self._kill()  # a child from a failed attempt may be confined for another device
-        self._reach = DeviceAccess.of(worker.device)
-        speed = self._check_machine()
-        summary = self._ask(partial(sandboxed.open_job, job.spec), _limits(job))
+        budget = None
+        if job.device == AUTO and not job.is_worth_gpu:
+            # Only a child can count the operations, and one that has read the job must not be trusted to test a card.
+            budget = self._open_job(job, CPU)
+            layout = _SandboxedProgram(job.spec, budget.summary.manifest, budget.summary, self)
+            job.device = device_for(layout, AUTO)
+            job.is_worth_gpu = job.device == AUTO
+        if budget is None or job.is_worth_gpu:
+            budget = self._open_job(job, CPU if job.is_confirming else job.device)
+        worker = budget.worker
 
         # A child that was killed because the owner needs the memory ends here, and is not held against the job.
         memory_limit = worker.memory_limit and worker.memory_limit - self._running_child().memory()
-        free_bytes = profiler.check_memory(job.spec, memory_limit, job.vectors, summary.working_bytes)
+        free_bytes = profiler.check_memory(job.spec, memory_limit, job.vectors, budget.summary.working_bytes)
         # The parent allocates them only once, so a replacement child must not count them against the free memory again.
         job.vectors = 0
 
-        budget = ResourceBudget(job.spec, summary, worker, speed, extra_seconds=self._extra_seconds)
-        limits = _limits(job, budget)
-        if worker.device != CPU:
-            limits = limits._replace(seconds=limits.seconds + COMPILE_SECONDS)
         spare_bytes = spare_memory(worker.threads, free_bytes)
         settings = (worker.device, worker.threads, worker.cpu_limit, spare_bytes)
-        self._ask(
-            partial(sandboxed.load_weights, *settings, (str(job.cache.folder or ""), job.cache.max_bytes)), limits
-        )
+        cache = (str(job.cache.folder or ""), job.cache.max_bytes)
+        self._ask(partial(sandboxed.load_weights, *settings, cache), _limits(job, budget))
         return budget
+
+    def _open_job(self, job: _Job, device: str) -> ResourceBudget:
+        """Start a child that is confined for a `device`, have it test that device and open the job, but no weights."""
+        self._kill()  # an earlier child may be confined for another device
+        self._reach = DeviceAccess.of(device)
+        speed = self._check_machine()
+        if self._reach is not DeviceAccess.CPU:
+            limits = CallLimits(COMPILE_SECONDS, 2 * BASE_BYTES + DRIVER_BYTES, TimeBasis.AWAKE)
+            device, speed, faults = self._ask(partial(sandboxed.check_cards, device, devices.wrong_cards()), limits)
+            for fault in faults:
+                devices.report_fault(fault)
+            job.device = device
+            job.has_lost_card |= bool(faults)
+            if device == CPU:
+                return self._open_job(job, CPU)
+        summary = self._ask(partial(sandboxed.open_job, job.spec), _limits(job, is_on_gpu=devices.is_gpu(device)))
+        worker = replace(job.worker, device=device, threads=1 if job.is_on_fallback else job.worker.threads)
+        return ResourceBudget(job.spec, summary, worker, speed, extra_seconds=self._extra_seconds)
 
     def _serve(self, query: bytes) -> bytes:
         assert self._job is not None, "a child asks for nothing before it opens the job"
@@ -408,9 +573,13 @@ class JobSandbox:
         self._child = self._budget = None
 
 
-def _limits(job: _Job, budget: ResourceBudget | None = None, samples: int = 0) -> CallLimits:
-    """Return the limits for reading. With an `budget`, the child holds the model too."""
+def _limits(
+    job: _Job, budget: ResourceBudget | None = None, samples: int = 0, *, is_on_gpu: bool = False
+) -> CallLimits:
+    """Return the limits for reading. With a `budget`, the child holds the model too."""
     limits = reading_limits(job.spec, job.input_bytes, samples)
+    if is_on_gpu or (budget and budget.is_on_gpu):
+        limits = limits._replace(memory=limits.memory + DRIVER_BYTES)
     if budget is None:
         return limits  # the owner's limit may be too low for any job, which `check_memory` will say
     memory = limits.memory + budget.memory
@@ -440,7 +609,13 @@ class _SandboxedModel(Model):
 
     @property
     def device(self) -> str:
-        return self.program.sandbox.read(partial(sandboxed.current_device))
+        return self.program.sandbox.device
+
+    def on_cpu(self) -> contextlib.AbstractContextManager[None]:
+        return self.program.sandbox.on_cpu()
+
+    def reject_cards(self, error: WrongResultError) -> None:
+        self.program.sandbox.reject_cards(error)
 
     def gradient(self, samples: Samples) -> Gradient:
         buckets = [bucket.length for bucket in self.program.buckets_of(samples)]

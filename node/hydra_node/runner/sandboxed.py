@@ -6,8 +6,9 @@ time.
 
 import contextlib
 import tempfile
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
@@ -21,7 +22,8 @@ from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state_cache import STATES_FOLDER, StateCache
 from hydra_node.compute.engine.throttle import Throttle
 from hydra_node.compute.exact import devices
-from hydra_node.compute.exact.execution import CPU, Executor, cancellation_check
+from hydra_node.compute.exact.execution import CPU, DeviceError, Executor, WrongResultError, cancellation_check
+from hydra_node.compute.exact.guard import CardFault
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
@@ -45,6 +47,20 @@ class JobSummary(NamedTuple):
     working_bytes: int
     samples: int
     frozen_share: float = 0.0
+
+
+class TestedCards(NamedTuple):
+    """What a sandbox reports about its GPUs, before it has read anything of a job.
+
+    Attributes:
+        device: The cards that pass their tests, separated by commas, or "cpu" if none does.
+        speed: The operations per second of the slowest of them.
+        faults: Why the other cards are not used.
+    """
+
+    device: str
+    speed: float
+    faults: list[CardFault]
 
 
 @dataclass(init=False)
@@ -72,6 +88,20 @@ def check_machine() -> float:
     return devices.speed(CPU, time.thread_time)
 
 
+def check_cards(device: str, wrong: list[CardFault]) -> TestedCards:
+    """Test and time the cards that a `device` such as "auto" selects, except those that are known to be `wrong`."""
+    for fault in wrong:
+        devices.remember_fault(fault)
+    faults: list[CardFault] = []
+    speeds = {}
+    for name in filter(devices.is_gpu, devices.resolve(device, faults.append).split(",")):
+        try:
+            speeds[name] = devices.speed(name)
+        except DeviceError as error:
+            faults.append(CardFault.of(name, error))
+    return TestedCards(",".join(speeds) or CPU, min(speeds.values(), default=0.0), faults)
+
+
 def open_job(spec: TrainingSpec) -> JobSummary:
     """Inside the sandbox, parse and check a job's graphs and first sample, and keep them for later calls.
 
@@ -95,20 +125,20 @@ def load_weights(device: str, threads: int, cpu_limit: float, spare_bytes: int, 
     folder, cache_bytes = cache
     states = StateCache(Path(folder or tempfile.gettempdir(), STATES_FOLDER), cache_bytes)
     with report_disk_errors():
-        _kept.executor = load_executor(_kept.program, device, threads, states)
+        _kept.executor = load_executor(_kept.program, device, threads, states, _tell_parent)
     _kept.threads = threads
     _kept.cpu_limit = cpu_limit
     _kept.spare_bytes = spare_bytes
 
 
+def _tell_parent(fault: CardFault) -> None:
+    """End the current call with an error that begins with the card's name. The parent decides what takes over."""
+    raise (WrongResultError if fault.is_wrong else DeviceError)(f"{fault.card} {fault.reason}")
+
+
 def opened_program() -> Program:
     """Return the program of the job that this sandbox has opened, for other functions that run inside it."""
     return _kept.program
-
-
-def current_device() -> str:
-    """Return the name of the device, such as `cpu`, on which this sandbox currently runs the job's graphs."""
-    return _kept.executor.device
 
 
 def read_parameters() -> Vector:
@@ -124,30 +154,48 @@ def read_samples(indices: Indices) -> Samples:
 
 def gradient(parameters: Vector, samples: Samples) -> Gradient:
     """Inside the sandbox, compute the gradient and loss of the job's model with these `parameters` on `samples`."""
-    return _throttled_model(parameters).gradient(samples)
+    return _throttled(parameters, lambda model: model.gradient(samples))
 
 
 def micro_gradient(parameters: Vector, batch: MicroBatch) -> Gradient:
     """Inside the sandbox, compute the gradient of the open job's model with these `parameters` on one micro-batch."""
-    return _throttled_model(parameters).micro_gradient(batch)
+    return _throttled(parameters, lambda model: model.micro_gradient(batch))
 
 
 def prepare(parameters: Vector, samples: Samples) -> None:
     """Inside the sandbox, run the frozen layers of the open job's model on `samples`, and keep their results."""
-    _throttled_model(parameters).prepare(samples)
+    _throttled(parameters, lambda model: model.prepare(samples))
 
 
-def _throttled_model(parameters: Vector) -> FlatModel:
-    """Return a model that pauses between the parts of its work. The parent pauses after the last part."""
-    throttle = Throttle.start(_kept.cpu_limit, lambda: time.process_time() / _kept.threads)
+def _throttled[T](parameters: Vector, compute: Callable[[FlatModel], T]) -> T:
+    """Call `compute` with a model that pauses between the parts of its work.
 
-    def pause() -> None:
-        seconds = throttle.pause_seconds()
-        if seconds:  # even a sleep of no length gives up the core
-            time.sleep(seconds)
+    On the CPU, the parent pauses after the last part. On a GPU, all the time between the pauses counts as work. The
+    parent cannot tell the two apart, so this process makes the last pause too.
+    """
+    is_on_gpu = devices.is_gpu(_kept.executor.device)
+    paused = 0.0
+    pausing = threading.Lock()  # each of several cards has a thread
+
+    def busy_seconds() -> float:
+        return time.perf_counter() - paused if is_on_gpu else time.process_time() / _kept.threads
+
+    throttle = Throttle.start(_kept.cpu_limit, busy_seconds)
+
+    def pause(*, is_last: bool = False) -> None:
+        nonlocal paused
+        with pausing:
+            seconds = throttle.pause_seconds(is_last=is_last)
+            if seconds:  # even a sleep of no length gives up the core
+                started = time.perf_counter()
+                time.sleep(seconds)
+                paused += time.perf_counter() - started
 
     cancellation_check.set(pause)
-    return FlatModel(_kept.program, parameters, _kept.executor, _kept.threads, _kept.spare_bytes)
+    result = compute(FlatModel(_kept.program, parameters, _kept.executor, _kept.threads, _kept.spare_bytes))
+    if is_on_gpu:
+        pause(is_last=True)
+    return result
 
 
 @contextlib.contextmanager

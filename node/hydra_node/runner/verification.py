@@ -50,6 +50,7 @@ from hydra_node.runner.accusations import AccusedPart
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.replay import Offense, replay, sampler_after
 from hydra_node.runner.sandbox import JobSandbox
+from hydra_node.system.sandbox.device_names import own_device
 
 _log = logging.getLogger(__name__)
 
@@ -147,7 +148,7 @@ class CertifiedJob:
         tag = f"verify/{job_id}"
         spec, _ = load_spec(client, ipfs, job_id, tag=tag)
         pin_inputs(ipfs, spec, tag)
-        model, samples = sandbox.open(ipfs, spec, WorkerOptions(threads=threads))
+        model, samples = sandbox.open(ipfs, spec, WorkerOptions(device=own_device.get()(), threads=threads))
         return cls.of(client, ipfs, job_id, model, samples, spec=spec)
 
     @classmethod

@@ -27,11 +27,12 @@ from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Listener, Note
 from hydra_node.session import own_host
-from hydra_node.session.config import Config, saved, update
+from hydra_node.session.config import Config, read_setting, saved, update
 from hydra_node.session.operation import Operation, Work
 from hydra_node.session.registry import ProcessRecord
 from hydra_node.system import filesystem
 from hydra_node.system.release import OtherReleaseError
+from hydra_node.system.sandbox.device_names import own_device
 
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
@@ -94,6 +95,11 @@ class Session:
     daemon: Daemon
     given_password: Password | None = field(default=None, repr=False)
     only_to_withdraw: bool = False
+
+    @property
+    def device(self) -> str:
+        """The current value of the setting `device`, such as "auto" or "cpu". Raises InvalidConfigError."""
+        return str(read_setting(self.config.home, "device"))
 
     def note(self, text: str) -> None:
         """Report a line of information to the user."""
@@ -448,7 +454,11 @@ class Session:
             if daemon is not None:
                 daemon.rpc.outages.patience = STOPPING_PATIENCE_SECONDS
 
-        return Operation.start(work, self.report, shorten_retry_timeout)
+        async def work_on_own_device(report: Listener) -> T:
+            own_device.set(lambda: self.device)
+            return await work(report)
+
+        return Operation.start(work_on_own_device, self.report, shorten_retry_timeout)
 
     def run[T](self, work: Work[T]) -> T:
         """Run asynchronous work in a thread of its own, wait for it, and return its result. Ctrl-C cancels it."""

@@ -23,6 +23,7 @@ from hydra_node.compute.engine.profiler import check_memory, state_bytes
 from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, input_bytes
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError, RefusedInputError
+from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import INVALID_CONTENT, BlockNotFoundError, StorageError
 from hydra_node.ipfs.ipld.cid import Cid
@@ -183,6 +184,7 @@ class JobResources:
         sources: The journals of the trainers and the other validators.
         settings: The first argument of the functions in `sandboxed`.
         grant: What the sandboxes may access: the job's blocks, and the folder with the journal and the saved steps.
+            Only the sandbox with the model may also use a GPU.
     """
 
     def __init__(self, services: Services, job_id: int, spec: TrainingSpec, terms: TrainingTerms, window: int) -> None:
@@ -197,15 +199,15 @@ class JobResources:
         self.protocol = protocol_name(swarm_id(client, job_id, 0))
         self.journal = journal_of(services, job_id)
         self.sources = PeerJournals(services.host, self.protocol, spec)
+        device_access = DeviceAccess.of(services.device)
+        device = "cpu" if device_access is DeviceAccess.CPU else services.device
         folder, encoded = str(self.journal.folder.absolute()), msgspec.json.encode(terms)
-        self.settings = sandboxed.JobSettings(job_id, spec, encoded, services.device, folder, self.tag)
+        self.settings = sandboxed.JobSettings(job_id, spec, encoded, device, folder, self.tag)
         self._blocks = BlockService(services.host.ipfs, self.tag)
         self._blocks.allow(spec.program, spec.dataset)
-        self.grant = SandboxGrant(
-            DeviceAccess.of(services.device), self.journal.folder.parent, self._blocks.serve, compile_kernels
-        )
+        self.grant = SandboxGrant(DeviceAccess.CPU, self.journal.folder.parent, self._blocks.serve, compile_kernels)
         self._limits = services.scheduler.limits(window)  # which suffices for a step
-        self._sandbox = Sandbox(self.grant)
+        self._sandbox = Sandbox(self.grant._replace(device_access=device_access))
         self._follower_sandbox = Sandbox(self.grant)
         self._has_inputs = False
         # By the whole event, with its block's hash. A reorg can move an accusation past a join, a restart or a
@@ -222,9 +224,17 @@ class JobResources:
     async def compute[T](self, subject: str, call: partial[T], limits: CallLimits | None = None) -> T:
         """Run `call` in the job's sandbox that holds the model, and return its result. See `SandboxScheduler.run`.
 
-        `subject` names the work in errors. The default `limits` suffice for one training step.
+        `subject` names the work in errors. The default `limits` suffice for one training step. If a sandbox with a GPU
+        fails, later calls run on the CPU, since the driver may be the cause.
         """
-        return await self._run(subject, call, self._sandbox, limits or self._limits)
+        if self._sandbox.grant.device_access is DeviceAccess.CPU:
+            return await self._run(subject, _on_cpu(call), self._sandbox, limits or self._limits)
+        try:
+            return await self._run(subject, call, self._sandbox, limits or self._limits)
+        except SandboxFailedError as error:
+            self.report(Notice(f"not using the GPU for this job any more: {error.what}"))
+            self._sandbox.grant = self.grant
+            raise
 
     async def follow[T](self, subject: str, call: partial[T]) -> T:
         """Run `call` in the job's sandbox that checks new steps, and return its result. See `SandboxScheduler.run`.
@@ -418,6 +428,12 @@ class JobResources:
             # Deleting another party's file may just have removed blocks that the two share.
             with contextlib.suppress(BlockNotFoundError):
                 return await self.transfer(lambda: pin_as(host, tag, root))
+
+
+def _on_cpu[T](call: partial[T]) -> partial[T]:
+    """Return the same call with the CPU as the device of its `JobSettings`, which may predate a GPU's failure."""
+    arguments = [each._replace(device="cpu") if isinstance(each, sandboxed.JobSettings) else each for each in call.args]
+    return partial(call.func, *arguments, **call.keywords)
 
 
 def accusation_tag(accused: Accused) -> str:

@@ -6,7 +6,6 @@ the model again, or resumes the follower from the *journal*, which is the valida
 """
 
 import functools
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,6 +23,7 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import FlatModel, check_first_gradient
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState, checkpoint_buffers
+from hydra_node.compute.exact.execution import CPU
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
@@ -53,7 +53,7 @@ class JobSettings(NamedTuple):
         job_id: The job's ID.
         spec: The job's spec.
         terms: The job's `TrainingTerms` as JSON, because amounts of tokens exceed MessagePack's integers.
-        device: Where to run the model: "cpu", or "opencl:N" for a GPU.
+        device: Where to replay: "auto", "cpu", or cards such as "cuda:0". Only the CPU convicts, judges or votes.
         journal: The folder with the validator's checkpoints and steps of the job.
         tag: The prefix of the tags under which the sandbox pins files. They are deleted when the job ends.
     """
@@ -106,7 +106,7 @@ class ReplayProgress(NamedTuple):
 
     Attributes:
         is_finished: Whether there is a verdict. A whole step takes several calls.
-        seconds: The processor time that the replay has taken so far.
+        seconds: The time for which the replay has kept a processor or a GPU busy so far.
         refuted: What is false, or None if nothing has proved false.
     """
 
@@ -130,6 +130,8 @@ def working_bytes(settings: JobSettings) -> int:
 def run_trial(settings: JobSettings, window: int) -> tuple[float, float]:
     """Validate every sample of a job and time its model, so that a validator can decide whether to accept the job.
 
+    The CPU is timed, whatever the device, because it must confirm within the window whatever a GPU finds false.
+
     Returns:
         The samples per second that this machine recomputes, and its seconds for the costliest possible step.
 
@@ -141,7 +143,7 @@ def run_trial(settings: JobSettings, window: int) -> tuple[float, float]:
         job = _open_job(ipfs, settings)
         operations = max(1.0, _mean_operations(ipfs, job))
         _check_window(job.spec, MAX_OPERATIONS_PER_SECOND / operations, window)
-        model = _build_model(job, settings.device)
+        model = _build_model(job, CPU)
         return profiler.measure_throughput(model, job.samples), profiler.worst_step_seconds(model, job.samples)
 
 
@@ -358,13 +360,13 @@ def replay(settings: JobSettings, file: str, peer: str | None) -> ReplayProgress
     """
     loaded = _load(settings)
     model = loaded.model
-    started = time.process_time()
+    started = model.cpu_seconds()
     if peer is None:
         verdict, seconds = _replay_next_part(loaded, file)
     else:
         step, state = _read_saved(loaded, file)
         verdict = replay_contribution(model, loaded.job.samples, state, step.record, peer)
-        seconds = time.process_time() - started
+        seconds = model.cpu_seconds() - started
     if verdict is None or not verdict.culprits:
         return ReplayProgress(verdict is not None, seconds)
     step, state = _read_saved(loaded, file)
@@ -374,14 +376,14 @@ def replay(settings: JobSettings, file: str, peer: str | None) -> ReplayProgress
 
 
 def _replay_next_part(loaded: _Loaded, file: str) -> tuple[ReplayVerdict | None, float]:
-    started = time.process_time()
+    started = loaded.model.cpu_seconds()
     running = loaded.step_replay
     loaded.step_replay = None  # after an error, the replay begins anew
     if running is None or running.file != file:
         step, state = _read_saved(loaded, file)
         running = _StepReplay(file, replay_in_parts(loaded.model, loaded.job.samples, state, step))
     verdict = next(running.parts)
-    running.seconds += time.process_time() - started
+    running.seconds += loaded.model.cpu_seconds() - started
     if verdict is None:
         loaded.step_replay = running
     return verdict, running.seconds
@@ -441,4 +443,5 @@ def trace(settings: JobSettings, step: int, digest: bytes, seed: bytes) -> bytes
     stop = min(position + job.program.manifest.micro_batch, positions)
     samples = job.samples.draw(Sampler(job.spec.seed, len(job.samples)), [(position, stop)])
     loaded.model.load(state.parameters)
-    return loaded.model.gradient(job.program.first_micro_batch(samples)).trace.tobytes()
+    with loaded.model.on_cpu():  # nothing would notice a card's wrong bit before the ballot is cast
+        return loaded.model.gradient(job.program.first_micro_batch(samples)).trace.tobytes()

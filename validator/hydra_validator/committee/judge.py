@@ -112,7 +112,7 @@ class Services:
         watch: The view of the chain.
         host: The validator's peer and block store.
         report: Receives the events for the operator.
-        device: Where gradients are recomputed: "cpu", or "opencl:N" for a GPU.
+        device: Where gradients are recomputed: "auto", "cpu", or cards such as "cuda:0".
         is_retiring: Returns whether the operator is leaving the network, so that new jobs must be declined.
         scheduler: Shares memory among the sandboxes of all jobs.
         custody: Tells contributors whether this validator holds their submissions.

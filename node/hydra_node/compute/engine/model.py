@@ -3,7 +3,8 @@
 import math
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, nullcontext
 from typing import NamedTuple, Self
 
 import numpy as np
@@ -17,6 +18,7 @@ from hydra_node.compute.engine.state_cache import CachingExecutor, StateCache
 from hydra_node.compute.exact import devices, execution
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE
 from hydra_node.compute.exact.graph import Array
+from hydra_node.compute.exact.guard import CardFault, GuardedExecutor, wrong_result
 from hydra_node.compute.optim.optimizers import Vector, canonicalize
 from hydra_node.errors import HydraError
 
@@ -85,7 +87,7 @@ class Model(ABC):
     @property
     @abstractmethod
     def device(self) -> str:
-        """The device that currently computes the gradients, such as "cpu" or "opencl:0". It changes if a GPU fails."""
+        """The device that currently computes the gradients, such as "cpu" or "cuda:0". It changes if a GPU fails."""
 
     @abstractmethod
     def gradient(self, samples: Samples) -> Gradient:
@@ -104,6 +106,13 @@ class Model(ABC):
     def prepare(self, samples: Samples) -> None:  # noqa: B027  most models have nothing to prepare
         """Do now whatever part of a later `gradient` on these samples does not depend on the parameters, if any."""
 
+    def on_cpu(self) -> AbstractContextManager[None]:
+        """Return a context in which this model computes on the CPU, whatever its device."""
+        return nullcontext()
+
+    def reject_cards(self, error: execution.WrongResultError) -> None:  # noqa: B027  the CPU cannot be given up
+        """Stop using this model's GPUs for good, because the caller has found the `error` in their result."""
+
     def vector(self) -> Vector:
         """Return a copy of the trainable parameters, as one flat float32 vector."""
         return self.parameters.copy()
@@ -118,7 +127,7 @@ class Model(ABC):
         """Return the CPU time used so far, in seconds, divided by the number of threads that the model computes with.
 
         Only differences are meaningful: call it before and after a computation to measure how long that kept each
-        thread busy.
+        thread busy. The time for which a GPU was busy counts too.
         """
         if self.threads == 1:
             return time.thread_time()
@@ -141,6 +150,7 @@ class FlatModel(Model):
         super().__init__(program, parameters, threads)
         self.spare_bytes = spare_bytes
         self._executor = executor
+        self._computing = executor.inner if isinstance(executor, CachingExecutor) else executor
         self._state = program.unflatten(parameters, "state/")
 
     @classmethod
@@ -156,7 +166,7 @@ class FlatModel(Model):
 
         Args:
             program: The job's graphs and weights.
-            device: "cpu" or "opencl:N". The CPU takes over from a device that fails; see `exact.devices`.
+            device: "auto", "cpu", or cards such as "cuda:0". The CPU takes over from a card that fails.
             threads: The CPU threads to use.
             free_bytes: The memory that is left once the program is loaded. See `spare_memory`.
             states: Keeps the results of the model's frozen layers for each sample, which changes no bit.
@@ -170,9 +180,21 @@ class FlatModel(Model):
 
     @property
     def device(self) -> str:
-        return self._executor.device
+        return self._computing.device
+
+    def on_cpu(self) -> AbstractContextManager[None]:
+        return self._computing.on_cpu() if isinstance(self._computing, GuardedExecutor) else nullcontext()
+
+    def reject_cards(self, error: execution.WrongResultError) -> None:
+        if isinstance(self._computing, GuardedExecutor):
+            self._computing.reject_cards(error)
+
+    def cpu_seconds(self) -> float:
+        return super().cpu_seconds() + self._computing.device_seconds
 
     def gradient(self, samples: Samples) -> Gradient:
+        if devices.is_gpu(self.device):
+            return self._accumulate(list(self.program.micro_batches(samples)))
         batches = self.program.micro_batches(samples)
         buckets = self.program.buckets_of(samples) if self.threads > 1 else []
         # A sum of floats depends on its order, so each micro-batch's gradient is kept until all earlier ones are added.
@@ -192,8 +214,7 @@ class FlatModel(Model):
 
     def prepare(self, samples: Samples) -> None:
         if isinstance(self._executor, CachingExecutor):
-            for batch in self.program.micro_batches(samples):
-                self._executor.prepare(self.program.graphs[batch.bucket].gradient, batch.inputs)
+            self._executor.prepare(self._gradient_run(batch, {}) for batch in self.program.micro_batches(samples))
 
     def inputs(self, batch: MicroBatch) -> dict[str, Array]:
         """Return the arrays that a graph needs for one micro-batch: its samples, and views of the trainable weights.
@@ -218,11 +239,15 @@ class FlatModel(Model):
                 yield Score(float(outputs["loss"][row]), correct, targets)
 
     def _accumulate(self, batches: Iterable[MicroBatch]) -> Gradient:
-        vector = np.zeros(self.size, np.float32)
-        totals = self._totals(vector)
-        for batch in batches:
-            self._executor.accumulate(*self._gradient_run(batch, totals))
-        return Gradient(vector, float(totals["loss"]), totals["trace"])
+        """Add up the gradients of `batches`. On a GPU they must be a list, which may be read again."""
+        while True:
+            device = self.device
+            vector = np.zeros(self.size, np.float32)
+            totals = self._totals(vector)
+            self._executor.accumulate_in_order(self._gradient_run(batch, totals) for batch in batches)
+            # Otherwise a card has been given up. What it has computed before that, such as frozen layers, may be wrong.
+            if self.device == device:
+                return Gradient(vector, float(totals["loss"]), totals["trace"])
 
     def _totals(self, vector: Vector) -> dict[str, Array]:
         """Return the arrays to which a gradient graph adds its outputs. The gradients are views of `vector`."""
@@ -251,10 +276,29 @@ def spare_memory(threads: int, free_bytes: float = math.inf) -> int:
     return int(min((threads - 1) * MAX_THREAD_BYTES, free_bytes / 2))
 
 
-def load_executor(program: Program, device: str, threads: int, states: StateCache | None = None) -> execution.Executor:
-    """Load a job's frozen weights, and return an executor for its graphs on a `device` that passes the self-test."""
+def device_for(program: ProgramLayout, requested: str, samples: int | None = None) -> str:
+    """Return "cpu" if the `requested` device is "auto" and a job is too small for a GPU, and otherwise `requested`.
+
+    `samples` is the number of samples to compute. The default is that of all the job's steps.
+    """
+    spec, buckets = program.spec, program.manifest.buckets
+    typical = buckets[len(buckets) // 2]
+    count = spec.steps * spec.global_batch if samples is None else samples
+    return devices.for_work(requested, program.gradient_operations(typical.length), count / typical.rows)
+
+
+def load_executor(
+    program: Program,
+    device: str,
+    threads: int,
+    states: StateCache | None = None,
+    on_fault: Callable[[CardFault], None] = devices.report_fault,
+) -> execution.Executor:
+    """Load a job's frozen weights, and return an executor for its graphs; see `devices.tested_executor`."""
     frozen = program.read_frozen()
-    executor = devices.tested_executor(frozen, device, threads, cache_weights=program.manifest.cache_weights)
+    device = device_for(program, device)
+    cache_weights = program.manifest.cache_weights
+    executor = devices.tested_executor(frozen, device, threads, cache_weights=cache_weights, on_fault=on_fault)
     return CachingExecutor(executor, frozen, states) if states and frozen else executor
 
 
@@ -277,6 +321,22 @@ def add_gradients(size: int, terms: Iterable[Gradient]) -> Gradient:
     return Gradient(vector, float(loss), trace)
 
 
+def confirm_on_cpu[T](model: Model, compute: Callable[[], T], is_expected: Callable[[T], bool]) -> T:
+    """Return the result of `compute`, which uses `model`. If a GPU's result is not as expected, return the CPU's.
+
+    A faulty card does not hit the expected bits by chance, so only a mismatch needs the CPU. If the CPU's result is the
+    expected one, the model gives up its cards.
+    """
+    result = compute()
+    if is_expected(result) or not devices.is_gpu(model.device):
+        return result
+    with model.on_cpu():
+        result = compute()
+    if is_expected(result):
+        model.reject_cards(wrong_result("its gradient differs from the CPU's"))
+    return result
+
+
 def first_gradient(model: Model, samples: SampleSource) -> str:
     """Return the digest of a job's first gradient, by which machines check that they compute what the sponsor computed.
 
@@ -297,10 +357,10 @@ def check_first_gradient(model: Model, samples: SampleSource, expected: str) -> 
     Raises:
         GradientMismatchError: `first_gradient` does not give the `expected` digest, which the job's spec states.
     """
-    computed = first_gradient(model, samples)
+    computed = confirm_on_cpu(model, lambda: first_gradient(model, samples), expected.__eq__)
     if computed != expected:
         raise GradientMismatchError(
-            f"the job's first gradient has the digest {computed[:16]} on this machine ({model.device})",
+            f"the job's first gradient has the digest {computed[:16]} on this machine's CPU",
             expected=f"the sponsor's {expected[:16]}",
             remedy="either this machine or the sponsor's computes wrongly; run: hydra-node doctor",
         )

@@ -22,6 +22,7 @@ from hydra_node.compute.engine.model import FlatModel, Model
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state_cache import StateCache
 from hydra_node.compute.exact.backends import memory_bytes
+from hydra_node.compute.exact.devices import is_gpu
 from hydra_node.compute.exact.graph import Graph
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.spec import EngineSpec, total_parameter_count
@@ -243,6 +244,8 @@ def measure_throughput(model: Model, samples: SampleSource, cpu_limit: float = 1
     count = min(model.program.manifest.granularity, spec.global_batch)
     while True:
         batch = draw(count)
+        if is_gpu(model.device):  # which compiles and checks its kernels at each bucket's first micro-batch
+            model.gradient(batch)
         started = time.perf_counter()
         cpu_started = model.cpu_seconds()
         model.gradient(batch)

@@ -5,6 +5,9 @@ therefore serves every job with the same layers, and no job can plant an entry f
 
 An entry is encrypted with that key, and its file is named after a hash of the key. That detects any damage. It also
 means that nobody who lacks the sample can read the entry, so erasing a withdrawn recording needs no search here.
+
+The key of what a GPU has computed also covers the card's name. A card that proves wrong thus leaves nothing behind that
+the CPU or another card would read.
 """
 
 import contextlib
@@ -13,7 +16,8 @@ import math
 import os
 import shutil
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from weakref import WeakKeyDictionary
 
@@ -24,6 +28,7 @@ from nacl.exceptions import CryptoError
 from nacl.secret import SecretBox
 
 from hydra_node.compute.engine.frozen_stage import MAX_STATE_ELEMENTS, Stages, split_graph
+from hydra_node.compute.exact.devices import is_gpu
 from hydra_node.compute.exact.execution import Executor, GraphRun, zero_totals
 from hydra_node.compute.exact.graph import VERSION, Array, Graph, Operator
 from hydra_node.compute.exact.weights import Frozen, encoding_of, stored_array
@@ -38,6 +43,7 @@ _GROUP_ELEMENTS = 2 * MAX_STATE_ELEMENTS  # of the states that are in memory at 
 _BLOCK_BYTES = 4096  # the least that a file takes
 _TYPES = ("i1", "<i2", "<i4")
 _DECODER = msgspec.msgpack.Decoder(dict[str, tuple[str, bytes]])
+_Accumulate = Callable[[Sequence[GraphRun]], None]
 
 _log = logging.getLogger(__name__)
 
@@ -112,50 +118,66 @@ class CachingExecutor(Executor):
 
     def __init__(self, inner: Executor, frozen: Mapping[str, Frozen], cache: StateCache) -> None:
         super().__init__(frozen, inner.device)
-        self._inner = inner
+        self.inner = inner
         self._cache = cache
         self._stages = WeakKeyDictionary[Graph, tuple[Stages, bytes] | None]()
         self._weight_digests: dict[str, bytes] = {}
 
     def accumulate_each(self, runs: Sequence[GraphRun], spare_bytes: int) -> None:
+        self._accumulate_groups(runs, partial(self.inner.accumulate_each, spare_bytes=spare_bytes))
+
+    def accumulate_in_order(self, runs: Iterable[GraphRun]) -> None:
+        if is_gpu(self.inner.device):
+            self._accumulate_groups(runs, self.inner.accumulate_in_order)
+        else:  # the CPU gains nothing from holding several samples' states
+            super().accumulate_in_order(runs)
+
+    def release(self) -> None:
+        self.inner.release()
+
+    def prepare(self, runs: Iterable[GraphRun]) -> None:
+        """Run the frozen layers of some `runs`, and keep their results, unless the cache has them."""
+        for group in self._groups(runs):
+            self._without_frozen_layers(group, self.inner.accumulate_in_order)
+
+    def _accumulate_groups(self, runs: Iterable[GraphRun], accumulate: _Accumulate) -> None:
+        for group in self._groups(runs):
+            accumulate(self._without_frozen_layers(group, accumulate))
+            self.device = self.inner.device
+
+    def _groups(self, runs: Iterable[GraphRun]) -> Iterator[list[GraphRun]]:
+        """Divide `runs` into consecutive groups whose frozen layers' results fit in memory together."""
         group: list[GraphRun] = []
         elements = 0
         for run in runs:
             found = self._split(run.graph)
             size = sum(math.prod(view.shape) for view in found[0].frozen.outputs.values()) if found else 0
             if elements + size > _GROUP_ELEMENTS:
-                self._accumulate_group(group, spare_bytes)
+                yield group
                 group, elements = [], 0
             group.append(run)
             elements += size
-        self._accumulate_group(group, spare_bytes)
+        yield group
 
-    def prepare(self, graph: Graph, inputs: Mapping[str, Array]) -> None:
-        """Run the frozen layers of a `graph` for one sample, and keep their result, unless the cache has it."""
-        self._without_frozen_layers([GraphRun(graph, inputs, {})], spare_bytes=0)
-
-    def _accumulate_group(self, runs: Sequence[GraphRun], spare_bytes: int) -> None:
-        self._inner.accumulate_each(self._without_frozen_layers(runs, spare_bytes), spare_bytes)
-        self.device = self._inner.device
-
-    def _without_frozen_layers(self, runs: Sequence[GraphRun], spare_bytes: int) -> list[GraphRun]:
+    def _without_frozen_layers(self, runs: Sequence[GraphRun], accumulate: _Accumulate) -> list[GraphRun]:
         """Return what remains of some `runs` once their frozen layers' results have been read, or computed and kept."""
         missing: dict[bytes, GraphRun] = {}
         rests = []
+        cards = [self.inner.device] if is_gpu(self.inner.device) else []
         for graph, inputs, totals in runs:
             if not (found := self._split(graph)):
                 rests.append(GraphRun(graph, inputs, totals))
                 continue
             (frozen, rest), digest = found
             read = [inputs[name].tobytes() for name in frozen.inputs if name not in self._frozen]
-            key = blake3(msgspec.msgpack.encode((digest, read))).digest()
+            key = blake3(msgspec.msgpack.encode((digest, read, *cards))).digest()
             if stored := self._cache.get(key):
                 states = {name: stored[name].reshape(view.shape) for name, view in frozen.outputs.items()}
             else:
                 states = dict(missing.setdefault(key, GraphRun(frozen, inputs, zero_totals(frozen))).totals)
             rests.append(GraphRun(rest, {**inputs, **states}, totals))
         started = time.monotonic()
-        self._inner.accumulate_each(list(missing.values()), spare_bytes)
+        accumulate(list(missing.values()))
         self._cache.missed_seconds += time.monotonic() - started
         for key, run in missing.items():
             self._cache.put(key, run.totals)

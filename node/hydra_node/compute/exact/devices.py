@@ -71,6 +71,11 @@ def require_present(requested: str) -> None:
             cards.find(name)
 
 
+def is_gpu(device: str) -> bool:
+    """Return whether the `device` of an executor or a model consists of cards, and is not the CPU."""
+    return ":" in device
+
+
 def for_work(requested: str, run_operations: float, runs: float) -> str:
     """Return "cpu" if the `requested` device is "auto" and a task is too small for a GPU, and otherwise `requested`.
 
@@ -82,11 +87,15 @@ def for_work(requested: str, run_operations: float, runs: float) -> str:
 
 def report_fault(fault: CardFault) -> None:
     """Log one line about a card that is given up. If it has computed a wrong bit, this process never uses it again."""
-    if _wrong_cards.get(fault.card) == fault:
-        return
+    if _wrong_cards.get(fault.card) != fault:
+        logger.warning("%s", fault)
+    remember_fault(fault)
+
+
+def remember_fault(fault: CardFault) -> None:
+    """Keep this process from using a card again, if the `fault` is that the card has computed a wrong bit."""
     if fault.is_wrong:
         _wrong_cards[fault.card] = fault
-    logger.warning("%s", fault)
 
 
 def wrong_cards() -> list[CardFault]:

@@ -111,8 +111,6 @@ class GuardedExecutor(Executor):
         finally:
             self._is_on_cpu = was_on_cpu
             self._name_device()
-            if self.device != CPU:
-                self._cpu = None  # which frees its working memory
 
     def reject_cards(self, error: DeviceError) -> None:
         """Give up all cards, because of an `error` in their joint result that the caller has found."""

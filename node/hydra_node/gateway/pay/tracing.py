@@ -83,7 +83,7 @@ def trace(ipfs: IpfsClient, ledger: BrowserLedger, job: StoredJob, peer: str, ci
     try:
         evidence = read_evidence(ipfs, cid, max_evidence_bytes(job.spec))
         with JobSandbox(extra_seconds=EXTRA_SECONDS) as sandbox:
-            model, samples = sandbox.open(ipfs, job.spec, WorkerOptions())
+            model, samples = sandbox.open(ipfs, job.spec, WorkerOptions(device="cpu"))  # its result blames somebody
             charge, state = parse_evidence(evidence, model)
             record = charge.step.record
             sampler_after(job.spec, state, record)  # bounds the work

@@ -113,15 +113,14 @@ def beam_search(probabilities: Any, letters: list[str], ngrams: Ngrams, weight: 
     return max(totals, key=totals.__getitem__)
 
 
-def load_network(folder: Any, load: Callable[..., Any] | None = None) -> Callable[[Any], Any]:
+def load_network(folder: Any) -> Callable[[Any], Any]:
     """Load the model in transformers, and return a function from its input (1, frames, 160) to its logits."""
     import torch
     import transformers
 
     # A processor with instructions for bfloat16 is several times as fast with it.
     dtype = torch.bfloat16 if torch.cpu._is_avx512_bf16_supported() else torch.float32
-    load = load or functools.partial(transformers.Wav2Vec2BertForCTC.from_pretrained, use_safetensors=True)
-    model = load(folder, dtype=dtype)
+    model = transformers.Wav2Vec2BertForCTC.from_pretrained(folder, use_safetensors=True, dtype=dtype)
     model.requires_grad_(False)
     return lambda features: model(torch.from_numpy(features).to(dtype)).logits.float().numpy()
 

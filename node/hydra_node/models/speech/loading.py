@@ -19,6 +19,7 @@ from hydra_node.models.options import ANOTHER_MODEL
 from hydra_node.models.speech.exact_layers import ExactLayers
 from hydra_node.models.speech.exporting import FIXED_SETTINGS, DecodingSettings
 from hydra_node.models.speech.network import CtcNetwork
+from hydra_node.system.sandbox.device_names import own_device
 
 LAYERS = 16
 """The number of w2v-BERT's 24 layers that a recognizer uses. Those above say less about the sounds."""
@@ -79,15 +80,13 @@ def _read_usual_config(folder: Path) -> Any:
 def load_exact_network(folder: Path) -> Callable[[Any], Any]:
     """Return a function from the input (1, frames, 160) of an untrusted export to its logits. See `ExactLayers`."""
     _read_usual_config(folder)
-    model = load_export(folder, torch.float32, layer_dtype=torch.float16).requires_grad_(False)
-    model.wav2vec2_bert.encoder = ExactLayers(model.wav2vec2_bert.encoder.layers)
+    model = _load_export(folder).requires_grad_(False)
+    model.wav2vec2_bert.encoder = ExactLayers(model.wav2vec2_bert.encoder.layers, own_device.get()())
     return lambda features: model(torch.from_numpy(features)).logits.numpy()
 
 
-def load_export(folder: Path, dtype: torch.dtype, layer_dtype: torch.dtype | None = None) -> Any:
-    """Return the CTC model in an untrusted export, with weights of the given type. Raises UnsupportedModelError.
-
-    `layer_dtype` is another type for the matrices of the encoder's layers.
+def _load_export(folder: Path) -> Any:
+    """Return the CTC model in an untrusted export, with its layers' matrices in 16 bits. Raises UnsupportedModelError.
 
     `from_pretrained` would hold the file and its converted copy at once, and would fill missing weights with random
     numbers, however many a stranger's config asks for.
@@ -100,7 +99,7 @@ def load_export(folder: Path, dtype: torch.dtype, layer_dtype: torch.dtype | Non
         if stored.shape != empty.shape:
             raise UnsupportedModelError(f"the model's {name} does not fit its config", remedy="export the model again")
         is_matrix = stored.dim() > 1 and name.startswith(f"{_PREFIX}encoder.layers.")
-        weights[name] = stored.to(layer_dtype if layer_dtype and is_matrix else dtype, copy=True)
+        weights[name] = stored.to(torch.float16 if is_matrix else torch.float32, copy=True)
     model.load_state_dict(weights, assign=True)
     return model.eval()
 

@@ -125,7 +125,7 @@ class _Ctc(RecognizerKind):
         return lambda sounds: list(map(recognizer.transcribe, sounds))
 
     def load_drafter(self, folder: Path) -> Drafter:
-        recognizer = load_ctc(folder, in_exact_kernels=True)
+        recognizer = load_ctc(folder)
 
         def draft(sound: Any) -> tuple[str, list[Word]]:
             heard, used = recognizer.hear(sound), without_pauses(sound)
@@ -165,21 +165,20 @@ def load_drafter(folder: Path) -> Drafter:
     return kind.load_drafter(folder)
 
 
-def load_ctc(folder: Path, *, in_exact_kernels: bool = False) -> Recognizer:
+def load_ctc(folder: Path) -> Recognizer:
     """Load an untrusted export of a CTC model with the code of its `predict.py`. Raises UnsupportedModelError.
 
-    `in_exact_kernels`, its encoder takes less time and memory, and rounds a little differently.
+    The encoder runs in Hydra's exact kernels, which take less time and memory, and round a little differently.
     """
     from hydra_node.compute.pretrained import translate_library_errors
-    from hydra_node.models.exported.ctc_decoding import load_network
     from hydra_node.models.huggingface import base_model
-    from hydra_node.models.speech.loading import earlier_settings, load_exact_network, load_export
+    from hydra_node.models.speech.loading import earlier_settings, load_exact_network
 
     # This refuses what `--model` refuses, such as an adapter that imports a module, or a config that names a kernel.
     base_model.locate(str(folder), _ignore)
     earlier_settings(folder)
     with translate_library_errors(f"load the model in {folder}"):
-        return Recognizer(folder, load_exact_network(folder) if in_exact_kernels else load_network(folder, load_export))
+        return Recognizer(folder, load_exact_network(folder))
 
 
 def save_free_model(name: str, recipe: TransformersRecipe, folder: Path) -> TransformersRecipe:

@@ -40,6 +40,7 @@ from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import JOB_FAULTS, ChosenJob, DroppedJobs, JobFinder
 from hydra_node.roles.trainer.session import StopReason, TrainingSession
 from hydra_node.runner import disk
+from hydra_node.runner.sandbox import TooSlowWithoutGpuError
 from hydra_node.system import filesystem
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.logs import bind_context
@@ -347,7 +348,7 @@ class Trainer:
         try:
             async with in_background(self._give_up_if_stalled(), self._watch_seat()):
                 yield
-        except (*JOB_FAULTS, registration.RegistrationError) as error:
+        except (*JOB_FAULTS, TooSlowWithoutGpuError, registration.RegistrationError) as error:
             await self._drop(str(error))
         except (HydraError, OSError) as error:  # if it can pass, the trainer keeps its seat and loads the job again
             recovery = self._monitor.recovery

@@ -53,6 +53,7 @@ LEAVE_SECONDS = 5.0  # how long a trainer waits for the swarm to remove it; afte
 HANDOVER_SECONDS = 60.0  # how long the swarm's last member waits for a certificate, in addition to the transfer
 OMITTED_FRACTION = 0.1  # the share of a trainer's credited samples that a swarm may omit, beyond one segment
 PAUSE_SECONDS = 300.0  # after which a trainer that was left out tries again; it doubles each time
+KEEP_UP_SECONDS = 120.0  # for which the CPU may always compute a share in place of a GPU; later shares shrink
 _MIN_PASSES = 1.5
 _BUDGET_POLL_SECONDS = 0.5
 
@@ -205,6 +206,7 @@ class TrainingSession:
         job = self._job
         remote = self._options.remote
         sandbox = self._sandbox
+        sandbox.patience = max(KEEP_UP_SECONDS, self._grace)
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(self.unload)
             self._folder.mkdir(parents=True, exist_ok=True)  # a download of the journal needs it before the first step

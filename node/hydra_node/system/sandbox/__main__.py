@@ -22,7 +22,7 @@ _GRACE_SECONDS = 10
 def main(parent_id: int, call_filter: str, modules: list[str]) -> None:
     """Confine this process, import `modules`, and answer the parent's function calls until its pipe closes.
 
-    `call_filter` selects the allowed system calls: "cpu", "opencl", or "none" for no filter.
+    `call_filter` selects the allowed system calls: "cpu", "cuda", "opencl", or "none" for no filter.
     """
     _confine(parent_id, call_filter)
     allocator.retain_freed_memory()
@@ -62,7 +62,7 @@ def _confine(parent_id: int, call_filter: str) -> None:
 
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # dumps would fill the disk, and may hold private data
     if call_filter != "none":
-        seccomp.restrict(drivers=call_filter == "opencl")
+        seccomp.restrict(drivers=call_filter != "cpu", processes=call_filter == "opencl")
 
 
 def _answer(request: wire.Request, given: wire.Arrays, returned: wire.Arrays) -> wire.Outcome:

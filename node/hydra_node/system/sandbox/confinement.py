@@ -1,11 +1,14 @@
 """Decide which files, devices and environment variables a sandbox gets, and warn where that cannot be enforced."""
 
+import contextlib
 import glob
 import importlib.metadata
 import importlib.util
 import json
 import os
 import re
+import shutil
+import subprocess
 import sys
 import sysconfig
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -15,7 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from hydra_node.system.processes import python_command
-from hydra_node.system.sandbox import landlock, seccomp
+from hydra_node.system.sandbox import device_names, landlock, seccomp
 from hydra_node.system.sandbox.landlock import FileAccess, Rules
 
 PACKAGES = {"hydra_node", "hydra_validator", "peft", "sitecustomize", "torch", "transformers"}
@@ -28,11 +31,15 @@ _SYSTEM_FILES = """
     proc/self proc/cpuinfo proc/meminfo proc/stat sys/devices/system sys/fs/cgroup sys/kernel/mm
 """
 _LOADERS = "lib*/ld-*.so* nix/store/*-glibc-*/lib/ld-*.so*"
+# WSL keeps its drivers in usr/lib/wsl, and NVRTC is in site-packages. Every sandbox may read those.
 _DRIVER_FILES = """
-    etc/OpenCL usr/share/pocl usr/share/libdrm usr/share/clc usr/include usr/local/cuda* opt/rocm* opt/amdgpu* opt/intel
+    usr/local/cuda* usr/local/nvidia
     sys/bus sys/class sys/dev sys/devices sys/module proc/driver proc/devices proc/modules proc/sys/vm
 """
-_DRIVER_DEVICES = "dev/dri/renderD* dev/kfd dev/nvidia* dev/dxg dev/mali* proc/self/task"  # the last to name threads
+_DRIVER_DEVICES = "dev/nvidia* dev/dxg proc/self/task"  # the last to name threads
+_OPENCL_FILES = "etc/OpenCL usr/share/pocl usr/share/libdrm usr/share/clc usr/include opt/rocm* opt/amdgpu* opt/intel"
+_OPENCL_DEVICES = "dev/dri/renderD* dev/kfd dev/mali*"
+_MODPROBE_SECONDS = 30
 _LINKERS = "usr/bin/ld usr/bin/ld.* usr/bin/*-ld"
 
 # An allowlist, because passwords and API keys can be in any other variable.
@@ -40,22 +47,25 @@ _INHERITED = re.compile(
     r"PATH|HOME|USER(NAME|PROFILE)?|SYSTEMROOT|(LOCAL)?APPDATA|TMPDIR|TE?MP|LANG|HYDRA_TRUSTED_MODELS"
     r"|(PYTHON|PYTORCH|TORCH).*|(LC|LD|DYLD|OMP|KMP|MKL|OPENBLAS|NPY|NUMBA|ATEN|RAYON|TOKENIZERS)_.*"
     r"|PROCESSOR_.*"
-    r"|(OCL|PYOPENCL|POCL|RUSTICL|CUDA|HIP|HSA|ROCR)_.*"  # they decide which device "opencl:0" is
+    r"|(OCL|PYOPENCL|POCL|RUSTICL|CUDA|HIP|HSA|ROCR)_.*"  # they decide which cards "cuda:0" and "opencl:0" are
 )
 _WITHHELD = re.compile(r"PASSWORD|SECRET|TOKEN(?!IZERS)|KEY|_URL|CACHE_(DIR|PATH)")
 
 
 class DeviceAccess(StrEnum):
-    """Whether a sandbox may compute only on the CPU, or may also use a GPU through OpenCL."""
+    """Whether a sandbox may compute only on the CPU, or may also use a GPU through CUDA or OpenCL."""
 
     CPU = auto()
+    CUDA = auto()
+    """The sandbox may also use the device files of NVIDIA's cards. It cannot start processes."""
     OPENCL = auto()
     """The sandbox may also use the GPU's device files, and start processes, which are confined like itself."""
 
     @classmethod
     def of(cls, device: str) -> DeviceAccess:
-        """Return the access that a sandbox needs in order to compute on a device such as "cpu" or "opencl:0"."""
-        return cls.OPENCL if device.startswith("opencl") else cls.CPU
+        """Return the access that a sandbox needs in order to compute on a device such as "auto" or "cuda:0"."""
+        drivers = device_names.drivers_of(device)
+        return next((access for access in (cls.OPENCL, cls.CUDA) if access in drivers), cls.CPU)
 
 
 class SandboxGrant(NamedTuple):
@@ -108,6 +118,11 @@ def confinement_warning(device_access: DeviceAccess = DeviceAccess.CPU) -> str:
             f"OpenCL drivers need a wider sandbox, so {exploit} attack the driver, or start confined processes that"
             " escape the limits on time and memory; the device cpu allows neither"
         )
+    if device_access is DeviceAccess.CUDA:
+        return (
+            f"jobs on a GPU can reach its driver, so {exploit} attack the driver; keep it up to date, or run:"
+            " hydra-node config set device cpu"
+        )
     return ""
 
 
@@ -143,6 +158,8 @@ def child_command(grant: SandboxGrant, scratch: Path, modules: Sequence[str]) ->
     if not is_confined:
         return command, environment
 
+    if grant.device_access is DeviceAccess.CUDA:
+        _load_cuda_module()
     rules = [*_system_rules(grant.device_access), *_code_rules(modules), (str(scratch), FileAccess.WRITE)]
     if grant.folder is not None:
         rules.append((str(grant.folder.absolute()), FileAccess.WRITE))
@@ -161,10 +178,21 @@ def _is_linux() -> bool:
     return sys.platform == "linux"
 
 
+def _load_cuda_module() -> None:
+    """Create /dev/nvidia-uvm, as the driver does at its first use after a boot. A sandbox lacks the privileges."""
+    program = shutil.which("nvidia-modprobe")
+    if program and not Path("/dev/nvidia-uvm").exists():
+        # If it fails, the driver in the sandbox reports what it lacks.
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            subprocess.run([program, "-u", "-c=0"], capture_output=True, timeout=_MODPROBE_SECONDS, check=False)  # noqa: S603
+
+
 def _system_rules(device_access: DeviceAccess) -> Rules:
     groups = [(_SYSTEM_FILES, FileAccess.READ), (_LOADERS, FileAccess.RUN), ("dev/null", FileAccess.DEVICE)]
+    if device_access is not DeviceAccess.CPU:
+        groups += [(_DRIVER_FILES, FileAccess.READ), (_DRIVER_DEVICES, FileAccess.DEVICE)]
     if device_access is DeviceAccess.OPENCL:
-        groups += [(_DRIVER_FILES, FileAccess.READ), (_LINKERS, FileAccess.RUN), (_DRIVER_DEVICES, FileAccess.DEVICE)]
+        groups += [(_OPENCL_FILES, FileAccess.READ), (_LINKERS, FileAccess.RUN), (_OPENCL_DEVICES, FileAccess.DEVICE)]
         groups += [("dev/dri", FileAccess.READ_DIR)]
     rules: Rules = []
     for patterns, access in groups:

@@ -3,6 +3,8 @@
 import ctypes.util
 import re
 import sys
+from collections.abc import Callable
+from contextvars import ContextVar
 from pathlib import Path
 
 from hydra_node.errors import InvalidOptionError
@@ -10,6 +12,12 @@ from hydra_node.system import extras
 
 AUTO = "auto"
 """The value of `device` that selects every NVIDIA card that passes its tests, or the CPU if there is none."""
+
+own_device = ContextVar[Callable[[], str]]("own_device", default=lambda: "cpu")
+"""A function that returns the user's setting `device`, for models that the current operation runs for that user.
+
+A client sets it in each of its operations, such as an evaluation. Any other thread stays on the CPU.
+"""
 
 _CARD = "(cuda|opencl):(0|[1-9][0-9]{0,3})"
 _NVIDIA_FILES = ("/dev/nvidiactl", "/usr/lib/wsl/lib/libcuda.so.1")

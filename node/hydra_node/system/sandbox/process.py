@@ -32,7 +32,7 @@ from hydra_node.errors import HydraError, printable
 from hydra_node.system.filesystem import private_directory
 from hydra_node.system.processes import KILL, WAKE_SECONDS, spawn
 from hydra_node.system.sandbox import confinement, wire
-from hydra_node.system.sandbox.confinement import EMPTY_GRANT, SandboxGrant
+from hydra_node.system.sandbox.confinement import EMPTY_GRANT, DeviceAccess, SandboxGrant
 from hydra_node.system.sandbox.kernel_cache import copy_kernels
 from hydra_node.system.sandbox.scratch import Scratch
 
@@ -44,6 +44,7 @@ MAX_LINE_BYTES = 2000
 MAX_IDLE_CHILDREN = 8
 MAX_IDLE_BYTES = 1 << 30  # of all idle children together
 MAX_IDLE_SECONDS = 60.0
+_LONGEST_POLL_SECONDS = 1.0  # a longer time between two checks means that the machine has slept
 _LAST_WORDS_SECONDS = 1.0  # where a child is not confined, a process that it has started may keep its output open
 
 _log = logging.getLogger(__name__)
@@ -61,11 +62,13 @@ class LimitExceededError(SandboxFailedError):
 
 
 class TimeBasis(Enum):
-    """Whether the time limit of a sandboxed call counts wall-clock time or CPU time."""
+    """How the time of a sandboxed call is counted against its limit."""
 
     WALL = auto()
     CPU = auto()
     """All threads' time in user mode. It stands still while the machine sleeps, swaps or runs other programs."""
+    AWAKE = auto()
+    """Wall-clock time, except while the machine sleeps. It covers waiting for a GPU, which takes no CPU time."""
 
 
 class CallLimits(NamedTuple):
@@ -74,7 +77,7 @@ class CallLimits(NamedTuple):
     Attributes:
         seconds: The most time that the call may take.
         memory: The most resident memory of the sandbox process, in bytes.
-        clock: Whether `seconds` are wall-clock time or CPU time.
+        clock: How `seconds` are counted.
     """
 
     seconds: float
@@ -102,6 +105,7 @@ class SandboxProcess:
 
     Attributes:
         cpu_time: The CPU time that the process had used by the end of its last call.
+        awake_seconds: The time that its calls have taken by this process's own clock; see `TimeBasis.AWAKE`.
         threads: One watches the limits of a call, and one answers the child's queries. A caller that must stay
             responsive makes the call in the third.
     """
@@ -117,6 +121,7 @@ class SandboxProcess:
         self._is_interrupted = False
         self._logging = threading.Thread(target=self._log_output, name="sandbox-output", daemon=True)
         self.cpu_time = wire.CpuTime()
+        self.awake_seconds = 0.0
         self._check_at = 0.0
         self._calling = threading.Lock()
 
@@ -209,27 +214,32 @@ class SandboxProcess:
                     _log.warning("sandbox: %s", printable(line.decode(errors="replace").rstrip()))
 
     def _watch(self, limits: CallLimits, answered: threading.Event) -> None:
-        started = time.monotonic()
+        started = now = time.monotonic()
         cpu_started: float | None = None
-        seconds = stuck_seconds = 0.0
+        seconds = stuck_seconds = awake_seconds = 0.0
         # The schedule of checks spans calls, so that short calls neither pay for one each nor escape them all.
         while not answered.wait(max(0.0, self._check_at - time.monotonic())):
-            now = time.monotonic()
+            previous, now = now, time.monotonic()
+            awake_seconds += min(now - previous, _LONGEST_POLL_SECONDS)
             self._check_at = now + POLL_SECONDS
             if cpu_started is None:  # not what the child has reported, since under Wine the two clocks differ
                 cpu_started = self._user_seconds()
             earlier = seconds
-            seconds = now - started if limits.clock is TimeBasis.WALL else self._user_seconds() - cpu_started
+            if limits.clock is TimeBasis.CPU:
+                seconds = self._user_seconds() - cpu_started
+            else:
+                seconds = now - started if limits.clock is TimeBasis.WALL else awake_seconds
             # Counted in checks, which a sleeping machine does not make.
             stuck_seconds = stuck_seconds + POLL_SECONDS if seconds == earlier else 0.0
             failure = self._failure(limits, seconds, stuck_seconds)
             if failure is not None:
                 self.interrupt()
                 raise failure
+        self.awake_seconds += awake_seconds + min(time.monotonic() - now, _LONGEST_POLL_SECONDS)
 
     def _failure(self, limits: CallLimits, seconds: float, stuck_seconds: float) -> SandboxFailedError | None:
         if seconds > limits.seconds:
-            unit = "s" if limits.clock is TimeBasis.WALL else "s of CPU time"
+            unit = "s of CPU time" if limits.clock is TimeBasis.CPU else "s"
             return LimitExceededError(f"it took more than {limits.seconds:,.0f} {unit}")
         # Not a limit on allocations: a decoder might report a failed one as a malformed input.
         if self.memory() > limits.memory:
@@ -303,10 +313,13 @@ class Sandbox:
 
     The process starts with the first call, and is replaced if it was killed. Calls run one at a time, and each finds
     what earlier ones have cached in the same process.
+
+    Attributes:
+        grant: What the next process that starts may use.
     """
 
     def __init__(self, grant: SandboxGrant = EMPTY_GRANT) -> None:
-        self._grant = grant
+        self.grant = grant
         self._child: SandboxProcess | None = None
         self._turn = asyncio.Lock()
 
@@ -322,7 +335,7 @@ class Sandbox:
             HydraError: The function raised it.
         """
         async with self._turn:
-            child = self._child or _obtain_child(self._grant, call)
+            child = self._child or _obtain_child(self.grant, call)
             self._child = None
             try:
                 outcome = await asyncio.wrap_future(child.threads.submit(child.ask, call, limits))
@@ -345,7 +358,8 @@ class Sandbox:
         self._child = None
         if child is None:
             return
-        if reuse and child.memory() <= MAX_IDLE_BYTES:
+        is_on_cpu = child.setup.grant.device_access is DeviceAccess.CPU  # otherwise it would keep a GPU's memory
+        if reuse and is_on_cpu and child.memory() <= MAX_IDLE_BYTES:
             _keep_idle(child)
         else:
             child.kill()

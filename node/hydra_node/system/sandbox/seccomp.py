@@ -24,10 +24,13 @@ _COMPUTING = """
     clock_gettime clock_getres clock_nanosleep nanosleep gettimeofday time times getrusage getrlimit
     getpid getppid gettid getuid geteuid getgid getegid uname sysinfo getrandom
 """
-# Drivers talk to their devices, and some run a linker. Without setsid and setpgid, it stays in the process group.
-_DRIVERS = (
-    "ioctl fork vfork execve wait4 waitid memfd_create fallocate mlock munlock set_mempolicy bind listen setsockopt"
-)
+# Drivers talk to their devices, and pin memory for them.
+_DRIVERS = """
+    ioctl memfd_create fallocate mlock munlock mincore set_mempolicy timerfd_create timerfd_settime
+    bind listen setsockopt getsockopt getsockname
+"""
+# Some OpenCL drivers run a linker. Without setsid and setpgid, it stays in the process group.
+_PROCESSES = "fork vfork execve wait4 waitid"
 
 _ALLOW = 0x7FFF0000
 _REFUSE = 0x00050000 | errno.ENOSYS  # unlike EPERM, it makes libc try an older call, such as clone for clone3
@@ -64,11 +67,12 @@ def is_available() -> bool:
         return False
 
 
-def restrict(*, drivers: bool) -> None:
+def restrict(*, drivers: bool, processes: bool) -> None:
     """Install a seccomp filter that limits all threads of this process, for good, to the system calls for computing.
 
     Args:
-        drivers: Whether to allow what OpenCL drivers need as well.
+        drivers: Whether to allow what GPU drivers need as well.
+        processes: Whether to allow starting processes, which inherit the filter.
 
     Raises:
         OSError: The filter was not installed.
@@ -77,7 +81,7 @@ def restrict(*, drivers: bool) -> None:
     library.seccomp_init.restype = ctypes.c_void_p
     context = ctypes.c_void_p(library.seccomp_init(_REFUSE))
     _check(library.seccomp_attr_set(context, _ALL_THREADS, 1))
-    for name, conditions in _allowed_calls(drivers=drivers):
+    for name, conditions in _allowed_calls(drivers=drivers, processes=processes):
         number = library.seccomp_syscall_resolve_name(name.encode())
         if number != _UNKNOWN_CALL:  # a call that is newer than the library stays refused
             array = (_Condition * len(conditions))(*conditions)
@@ -86,7 +90,7 @@ def restrict(*, drivers: bool) -> None:
     library.seccomp_release(context)
 
 
-def _allowed_calls(*, drivers: bool) -> Iterator[tuple[str, list[_Condition]]]:
+def _allowed_calls(*, drivers: bool, processes: bool) -> Iterator[tuple[str, list[_Condition]]]:
     for name in _COMPUTING.split():
         yield name, []
     for name, flags in (("open", 1), ("openat", 2)):
@@ -102,11 +106,14 @@ def _allowed_calls(*, drivers: bool) -> Iterator[tuple[str, list[_Condition]]]:
     if drivers:
         yield from ((name, []) for name in _DRIVERS.split())
         yield from (("fcntl", [_argument(1, command)]) for command in _FCNTL_LOCKS.values())
-        yield "clone", [_argument(0, 0, _CLONE_PARENT_OR_NAMESPACES)]
         # NVIDIA's driver opens such a socket. Without connect and accept, it reaches nobody.
         yield "socket", [_argument(0, _AF_UNIX), _argument(1, _SOCK_SEQPACKET, _SOCKET_TYPE)]
     else:
         yield from (("ioctl", [_argument(1, request)]) for request in _IOCTL.values())
+    if processes:
+        yield from ((name, []) for name in _PROCESSES.split())
+        yield "clone", [_argument(0, 0, _CLONE_PARENT_OR_NAMESPACES)]
+    else:
         yield "clone", [_argument(0, _CLONE_THREAD, _CLONE_THREAD | _CLONE_PARENT_OR_NAMESPACES)]
 
 

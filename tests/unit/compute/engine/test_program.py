@@ -150,7 +150,9 @@ def test_a_graph_that_only_large_batches_select_lowers_the_measured_speed(monkey
         clock += sum(graphs[batch.bucket].gradient.operations for batch in program.micro_batches(samples))
 
     monkeypatch.setattr("time.perf_counter", lambda: clock)
-    model = cast(FlatModel, SimpleNamespace(program=program, gradient=gradient, cpu_seconds=lambda: clock))
+    model = cast(
+        FlatModel, SimpleNamespace(device="cpu", program=program, gradient=gradient, cpu_seconds=lambda: clock)
+    )
     speed = measure_throughput(model, LazySamples(30, lambda indices: texts(*[4] * len(indices))))
     assert speed <= 4.01 * 3 / 1000
 
@@ -166,7 +168,9 @@ def test_large_shapes_do_not_make_a_job_look_slow(monkeypatch: pytest.MonkeyPatc
         clock += len(program.buckets_of(samples))
 
     monkeypatch.setattr("time.perf_counter", lambda: clock)
-    model = cast(FlatModel, SimpleNamespace(program=program, gradient=gradient, cpu_seconds=lambda: clock))
+    model = cast(
+        FlatModel, SimpleNamespace(device="cpu", program=program, gradient=gradient, cpu_seconds=lambda: clock)
+    )
     assert measure_throughput(model, LazySamples(30, lambda indices: texts(4).take(0 * indices))) == pytest.approx(16)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 import joblib
 
 from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.model import device_for
 from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, read_checkpoint
 from hydra_node.compute.engine.state_cache import StateCache
 from hydra_node.compute.inputs import open_program
@@ -18,8 +19,10 @@ from hydra_node.protocol.jobs.job_files import checkpoint_limit
 from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder, RunTask
 from hydra_node.runner.local_training import run_stoppable
 from hydra_node.system.allocator import release_freed_memory
+from hydra_node.system.sandbox.device_names import own_device
 
 _SMALL_MODEL_BYTES = 1 << 20  # with torch loaded, looking for its garbage would stop the node for half a second
+_TYPICAL_CHECKPOINTS = 10  # that one loaded model scores
 
 _log = logging.getLogger(__name__)
 
@@ -31,7 +34,10 @@ def load_scorer(ipfs: IpfsClient, spec: TrainingSpec, validation: Validation, st
     """
     threads = max(1, joblib.cpu_count() // 2)  # this machine may also train or validate
     program = open_program(ipfs, spec)
-    model = profiler.build_model_within_memory(program, vectors=STATE_VECTORS + 1, threads=threads, states=states)
+    device = device_for(program, own_device.get()(), validation.samples * _TYPICAL_CHECKPOINTS)
+    model = profiler.build_model_within_memory(
+        program, device, vectors=STATE_VECTORS + 1, threads=threads, states=states
+    )
     return CheckpointScorer.of(ipfs, model, validation)
 
 

@@ -180,6 +180,7 @@ def plan(
         samples = open_samples(ipfs, program)
         deque(samples.scan(program.spec), maxlen=0)  # reading a sample checks it
         train, validation = samples.split(program.spec)
+        # On the CPU: its first gradient is the one that all cards must match, and the crowd's speeds are a core's.
         model = profiler.build_model_within_memory(program, vectors=0)
         gradient_digest = first_gradient(model, train)
         report(Busy("timing the model on this computer"))

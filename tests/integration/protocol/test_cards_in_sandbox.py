@@ -1,0 +1,141 @@
+"""Whatever a GPU does inside a sandbox, the trainer signs the CPU's bits, and the job is not blamed."""
+
+import sys
+import time
+from functools import partial
+
+import pytest
+
+from hydra_node.compute.engine.workload import TrainingWorkload, WorkerOptions
+from hydra_node.compute.exact import devices
+from hydra_node.gateway.protocol import result_digest
+from hydra_node.runner import sandbox as limits
+from hydra_node.runner.sandbox import CacheGrant, JobSandbox, TooSlowWithoutGpuError
+from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
+from hydra_node.system.sandbox.process import CallLimits, SandboxFailedError, call_once
+from hydra_validator.audit import sandboxed as audit
+from tests.support.exact import fake_cards
+from tests.support.exact.fake_cards import FAULTS, FakeCard
+from tests.support.validator.recorded_job import recorded_job
+from tests.support.validator.scripted_swarm import DATA, spec
+
+ON_CARD = WorkerOptions(device="cuda:0")
+BATCH = DATA.draw_first(spec(), 12)
+
+
+@pytest.fixture
+def job(tmp_path):
+    with recorded_job(tmp_path) as made:
+        yield made
+
+
+@pytest.fixture
+def install(monkeypatch, tmp_path):
+    return partial(fake_cards.install_in_sandboxes, monkeypatch, tmp_path)
+
+
+def lines_about_cards(caplog):
+    return [line for line in caplog.messages if "GPU" in line]
+
+
+def has_cpu_bits(job, model):
+    return result_digest(model.gradient(BATCH)) == result_digest(job.model.gradient(BATCH))
+
+
+@pytest.mark.parametrize("fault", [*FAULTS, "crashing driver"])
+async def test_no_fault_reaches_a_contribution(job, install, caplog, tmp_path, fault):
+    async def contribute(model):
+        workload = TrainingWorkload(model, DATA, "me")  # without its warm-up, which would meet the fault first
+        given = await workload.contribute(0, ((0, 12),))
+        return given.vector.tobytes(), given.attachment
+
+    install(FakeCard(fault, healthy_runs=0 if fault == "flipped bit" else 3))
+    kept = tmp_path / "cache" / "result of the card"
+    with JobSandbox() as sandbox:
+        model, _ = sandbox.open(job.ipfs, job.job.spec, ON_CARD, CacheGrant(kept.parent))
+        kept.touch()
+        assert model.device == "cuda:0"
+        assert await contribute(model) == await contribute(job.model)
+        assert model.device == "cpu"
+
+    is_wrong = fault in ("wrong kernel", "flipped bit")
+    assert kept.exists() != is_wrong
+    with JobSandbox() as sandbox:
+        assert sandbox.open(job.ipfs, job.job.spec, ON_CARD)[0].device == ("cpu" if is_wrong else "cuda:0")
+    (line,) = lines_about_cards(caplog)
+    assert line.startswith("not using the GPU cuda:0: ")
+
+
+def test_auto_takes_the_cards_that_work_and_only_for_a_large_job(job, install, monkeypatch):
+    install(FakeCard(), FakeCard("lost device"))
+    with JobSandbox() as sandbox:
+        assert sandbox.open(job.ipfs, job.job.spec, WorkerOptions())[0].device == "cpu"
+    monkeypatch.setattr(devices, "for_work", lambda requested, *_: requested)
+    with JobSandbox() as sandbox:
+        model, _ = sandbox.open(job.ipfs, job.job.spec, WorkerOptions())
+        assert model.device == "cuda:0,cuda:1"
+        assert has_cpu_bits(job, model) and model.device == "cuda:0"
+
+
+def test_the_cpu_confirms_a_result_and_the_card_goes_on(job, install):
+    install(FakeCard("always wrong"))
+    with JobSandbox() as sandbox:
+        model, _ = sandbox.open(job.ipfs, job.job.spec, ON_CARD)
+        with model.on_cpu():
+            assert has_cpu_bits(job, model)
+        assert not has_cpu_bits(job, model)
+
+
+@pytest.mark.slow
+def test_a_wait_for_the_card_counts_although_it_takes_no_cpu_time(job, install, monkeypatch, caplog):
+    install(FakeCard("endless wait"))
+    seconds = limits.ResourceBudget.seconds
+    monkeypatch.setattr(
+        limits.ResourceBudget, "seconds", lambda self, *given, **named: 1 if self.is_on_gpu else seconds(self, *given)
+    )
+    with JobSandbox() as sandbox:
+        model, _ = sandbox.open(job.ipfs, job.job.spec, ON_CARD)
+        assert has_cpu_bits(job, model) and model.device == "cpu"
+    (line,) = lines_about_cards(caplog)
+    assert "busy, or too slow" in line
+
+
+@pytest.mark.slow
+def test_the_owners_limit_covers_the_time_on_the_card(job, install):
+    install(FakeCard())
+    with JobSandbox() as sandbox:
+        model, _ = sandbox.open(job.ipfs, job.job.spec, WorkerOptions(device="cuda:0", cpu_limit=0.2))
+        sandbox.read(partial(fake_cards.slow_down, 0.05))
+        started, counted = time.perf_counter(), sandbox.cpu_seconds
+        model.gradient(BATCH)  # in four runs or more
+        assert time.perf_counter() - started >= 4 * 0.05 / 0.2
+        assert sandbox.cpu_seconds - counted >= 0.19
+
+
+def test_a_cpu_that_cannot_keep_up_does_not_begin(job, install):
+    install(FakeCard("lost device"))
+    with JobSandbox() as sandbox:
+        sandbox.patience = 0.0
+        model, _ = sandbox.open(job.ipfs, job.job.spec, ON_CARD)
+        with pytest.raises(TooSlowWithoutGpuError, match="without its GPU"):
+            model.gradient(BATCH)
+
+
+async def test_a_validator_whose_driver_crashes_goes_on_with_the_cpu(job, install):
+    install(FakeCard("crashing driver"))
+    job.resources.services.device = "cuda:0"
+    resources = job.new_resources()
+    load = partial(audit.load_model, resources.settings)
+    try:
+        with pytest.raises(SandboxFailedError):
+            await resources.compute("the model", load)
+        assert await resources.compute("the model again", load) == job.model.size
+    finally:
+        resources.close()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux confines a sandbox")
+def test_nvidias_compiler_works_without_starting_a_process():
+    pytest.importorskip("cuda.bindings.nvrtc", reason="CUDA needs the extra gpu")
+    cubin = call_once(partial(fake_cards.compile_a_kernel), CallLimits(120, 2**31), SandboxGrant(DeviceAccess.CUDA))
+    assert cubin.startswith(b"\x7fELF")
