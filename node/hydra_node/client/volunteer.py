@@ -11,10 +11,11 @@ from hydra_node.chain.amounts import Amount
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.daemon import LOG_FILE, activity, background, pause, volunteer_folder
-from hydra_node.daemon.activity import Activity, Earning, earnings_of
+from hydra_node.daemon.activity import Activity, Earning, TrainerState, earnings_of
 from hydra_node.daemon.enrollment import Enrollment, lasting_password_file
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy
+from hydra_node.roles.participant import graphics_cards
 from hydra_node.session import config
 from hydra_node.session.config import LimitSource
 from hydra_node.session.limits import Limits
@@ -38,6 +39,7 @@ class VolunteerStatus:
         unlocked: Whether the node can sign, which revealing data and claiming rewards require.
         processes: The IDs of all processes that share the node.
         trainers: One report for each wallet that has trained here, however its trainer was started.
+        cards: A line for each graphics card, with its speed, and why it is not used if it is not.
         paused: The reason for a pause that `resume` would end, or an empty string.
         starts_at_login: Whether the system starts the background process at each login.
         log: The background process's log file.
@@ -48,6 +50,7 @@ class VolunteerStatus:
     unlocked: bool
     processes: list[int]
     trainers: list[Activity]
+    cards: list[str]
     paused: str
     starts_at_login: bool
     log: Path
@@ -221,16 +224,27 @@ class Volunteer:
         folder = WalletNode(self._session).folder
         live = processes(folder).values()
         serving = next((each for each in live if each.address), None)
+        trainers = activity.read_all(self._home)
         return VolunteerStatus(
             pid=serving.pid if serving else None,
             address=serving.address if serving else None,
             unlocked=serving is not None and serving.unlocked,
             processes=sorted({each.pid for each in live}),
-            trainers=activity.read_all(self._home),
+            trainers=trainers,
+            cards=self._describe_cards(trainers),
             paused=str(pause.current(self._home) or ""),
             starts_at_login=background.login_entry(self._home).exists(),
             log=folder / LOG_FILE,
         )
+
+    def _describe_cards(self, trainers: list[Activity]) -> list[str]:
+        running = [each for each in trainers if each.state is not TrainerState.STOPPED]
+        if running or not graphics_cards.nvidia_models():
+            return list(dict.fromkeys(line for each in running for line in each.cards))
+        try:
+            return [graphics_cards.untested_line(self.limits().device)]
+        except config.InvalidConfigError as error:  # the rest of the status does not depend on the limits
+            return [f"{graphics_cards.nvidia_models()}: {error}"]
 
     def outage(self) -> str:
         """Return why the network's chain does not answer, or an empty string if it does or there is no network."""

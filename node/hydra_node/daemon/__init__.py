@@ -5,9 +5,9 @@ Start with `background`, which starts and stops the process, and `__main__`, whi
 volunteer: it stakes, and saves the `enrollment` that allows training. `saved_password` lets the process start at login,
 and `offboarding` undoes all that.
 
-`training` starts a trainer, also one in the foreground. Its `governor` applies the owner's limits, a `pause` and the
-`owner_load`, and publishes the trainer's `activity`, from which earnings are estimated. The pause and the activity
-are files, so the trainer and the commands work whether or not the other is running.
+`training` starts a trainer, also one in the foreground. Its `governor` applies the owner's limits, a `pause`, the
+`owner_load` and the `card_watch`, and publishes the trainer's `activity`, from which earnings are estimated. The pause
+and the activity are files, so the trainer and the commands work whether or not the other is running.
 """
 
 from pathlib import Path

@@ -69,6 +69,7 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
         state: "stopped", "waiting", "preparing", "training" or "paused".
         detail: What exactly it is doing, or why it is not training.
         limits: The limits in force, in words and by subject.
+        cards: A line for each graphics card, with its speed, and why it is not used if it is not.
         jobs: Its unfinished jobs, by number.
         messages: Its latest messages with their Unix times, oldest first.
         pid: Its process, which is registered in `folder` while it runs.
@@ -80,6 +81,7 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     state: TrainerState = TrainerState.PREPARING
     detail: str = "starting"
     limits: dict[str, str] | None = None
+    cards: tuple[str, ...] = ()
     jobs: dict[int, JobActivity] = {}
     messages: tuple[tuple[int, str], ...] = ()
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import dataclasses
 import datetime
 import logging
 import threading
@@ -12,10 +13,12 @@ from msgspec.structs import replace
 
 from hydra_node.daemon import pause
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publish
+from hydra_node.daemon.card_watch import CardWatch
 from hydra_node.daemon.owner_load import LoadMeter, OwnerDemand
 from hydra_node.events import Event, Joined, Notice, Step, Topic
 from hydra_node.p2p.tasks import in_background
 from hydra_node.roles.participant.computers import MAX_TEXT_LENGTH, Computer, ComputerState
+from hydra_node.roles.participant.graphics_cards import busy_reason
 from hydra_node.session.config import InvalidConfigError, LimitSource
 from hydra_node.session.limits import Limits
 from hydra_node.system import power
@@ -53,15 +56,19 @@ class Governor:
     """Keeps one running trainer within its owner's limits, decides when it must pause, and publishes its status.
 
     A trainer pauses if the owner has asked for that, outside the allowed hours, on battery, and while other programs
-    need the computer. While it has a job and may work on it, the computer does not fall asleep on mains power.
+    need the computer or all of its graphics cards. While it has a job and may work on it, the computer does not fall
+    asleep on mains power.
 
     Args:
         source: Where the limits are read at every check.
         activity: The trainer's first status report.
+        uses_cards: Whether the trainer follows the setting `device`. Otherwise the limits say "cpu".
     """
 
-    def __init__(self, source: LimitSource, activity: Activity) -> None:
+    def __init__(self, source: LimitSource, activity: Activity, *, uses_cards: bool = True) -> None:
         self._source = source
+        self._uses_cards = uses_cards
+        self._cards = CardWatch()
         self._limits = source.defaults
         self.pause_reason = ""
         """Why the trainer should pause, as of the latest check, or "" if it may work."""
@@ -87,6 +94,8 @@ class Governor:
                 self._has_job = True
             elif topic in _ENDS_WORK:
                 self._has_job = False
+            if topic is Topic.FETCHING:
+                self._cards.begin_job()
             if isinstance(event, Step):
                 self._stage = f"job {event.job}"
             elif isinstance(event, Notice) and event.topic in (Topic.PASSED_OVER, Topic.JOB_FAILED):
@@ -113,7 +122,8 @@ class Governor:
     async def enforce_limits(self, apply: Callable[[Limits], None]) -> AsyncIterator[None]:
         """During an `async with` block, reread the owner's limits every two seconds and pass them to `apply`.
 
-        The first check precedes the block. Each check also updates the reason to pause and the status report.
+        The first check precedes the block. Each check also updates the reason to pause and the status report. The
+        `device` that is passed on leaves out the cards that other programs need.
 
         Raises:
             InvalidConfigError: A limit is invalid at the start. Later, the last valid limits stay in force.
@@ -124,13 +134,19 @@ class Governor:
                 await asyncio.sleep(CHECK_SECONDS)
                 apply(await asyncio.to_thread(self._check))
 
+        async def keep_cards_tested() -> NoReturn:
+            while True:
+                if self._uses_cards and not self.pause_reason and self._limits.device != self._cards.surveyed:
+                    await self._cards.survey(self._limits.device)
+                await asyncio.sleep(CHECK_SECONDS)
+
         self._limits = self._source.read()
         ending = NOT_RUNNING
         try:
             apply(await asyncio.to_thread(self._check))
             # A pause for other programs does not count: the computer would fall asleep before the trainer could resume.
-            with power.stay_awake(lambda: self._has_job and not self._is_forbidden):
-                async with in_background(keep_checking()):
+            with power.stay_awake(lambda: self._has_job and not self._is_forbidden), self._cards.recording_faults():
+                async with in_background(keep_checking(), keep_cards_tested()):
                     yield
         except Exception as error:
             ending = str(error)
@@ -149,15 +165,19 @@ class Governor:
         asked = pause.current(self._source.home)
         restricted = restriction(self._limits, datetime.datetime.now().time(), is_on_battery=power.is_on_battery())
         self._is_forbidden = bool(asked or restricted)
-        self.pause_reason = str(asked or restricted or self._owner_demand())
+        device, busy_limit = self._limits.device if self._uses_cards else "cpu", self._limits.busy_limit
+        allowed = self._cards.check(device, busy_limit, is_training=self._has_job and not self.pause_reason)
+        card_demand = busy_reason(busy_limit) if allowed.must_pause else ""
+        self.pause_reason = str(asked or restricted or self._owner_demand() or card_demand)
 
-        report = replace(self._activity, limits=self._limits.describe())
+        cards = self._cards.describe(device, busy_limit) if self._uses_cards else ()
+        report = replace(self._activity, limits=self._limits.describe(), cards=cards)
         if self.pause_reason and report.state is TrainerState.TRAINING:
             report = replace(report, detail=f"about to pause, because {self.pause_reason}")
         elif self.pause_reason:
             report = replace(report, state=TrainerState.PAUSED, detail=self.pause_reason)
         self._publish(report)
-        return self._limits
+        return dataclasses.replace(self._limits, device=allowed.device)
 
     def _owner_demand(self) -> str:
         if self._limits.busy_limit == 1:

@@ -8,8 +8,6 @@ after a lasting load, and resumes only after an even longer quiet time.
 
 import contextlib
 import math
-import os
-import re
 import time
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -22,7 +20,6 @@ BUSY_SECONDS = 15.0  # of load, after which a trainer leaves
 QUIET_SECONDS = 60.0  # without load, after which it returns
 LOW_MEMORY_SHARE = 0.05
 LOW_MEMORY_PAUSE_SECONDS = 600.0  # long, because the pause itself frees memory, which returning takes again
-_HYDRA_PROGRAM = re.compile(r"(^|[/\\])hydra-(node|validator)(\.exe)?$|^hydra_(node|validator)[\w.]*$")
 
 
 class LoadSample(NamedTuple):
@@ -40,14 +37,33 @@ class LoadSample(NamedTuple):
 
 
 @dataclass
+class LastingLoad:
+    """Tells a lasting load from a burst: it `is_busy` after `busy_seconds` of load, and until a quiet minute ends."""
+
+    busy_seconds: float
+    is_busy: bool = False
+    _contrary_seconds: float = 0.0  # by which the evidence against `is_busy` outweighs that for it
+
+    def observe(self, *, is_over: bool, seconds: float) -> None:
+        """Take in whether the load was over its limit in the last `seconds`."""
+        # Counting down, instead of starting over, keeps a lull in a game or a blip at night from deciding anything.
+        if is_over == self.is_busy:
+            self._contrary_seconds = max(0.0, self._contrary_seconds - seconds)
+        else:
+            self._contrary_seconds += seconds
+        if self._contrary_seconds >= (QUIET_SECONDS if self.is_busy else self.busy_seconds):
+            self.is_busy = not self.is_busy
+            self._contrary_seconds = 0.0
+
+
+@dataclass
 class OwnerDemand:
     """Decides from successive load measurements whether a trainer should pause because its owner needs the computer.
 
     It pauses after 15 seconds of load and resumes after a quiet minute. A shortage of memory pauses it for ten minutes.
     """
 
-    _is_busy: bool = False
-    _contrary_seconds: float = 0.0  # by which the evidence against `_is_busy` outweighs that for it
+    _processor: LastingLoad = field(default_factory=lambda: LastingLoad(BUSY_SECONDS))
     _since_low_memory: float = math.inf
 
     def observe(self, load: LoadSample, busy_limit: float) -> str:
@@ -55,23 +71,14 @@ class OwnerDemand:
 
         `busy_limit` is the fraction of the processor above which the computer counts as busy.
         """
-        # Counting down, instead of starting over, keeps a lull in a game or a blip at night from deciding anything.
-        if (load.processor > busy_limit) == self._is_busy:
-            self._contrary_seconds = max(0.0, self._contrary_seconds - load.seconds)
-        else:
-            self._contrary_seconds += load.seconds
-        patience = QUIET_SECONDS if self._is_busy else BUSY_SECONDS
-        if self._contrary_seconds >= patience:
-            self._is_busy = not self._is_busy
-            self._contrary_seconds = 0.0
-
+        self._processor.observe(is_over=load.processor > busy_limit, seconds=load.seconds)
         self._since_low_memory += load.seconds
         if load.free_memory < LOW_MEMORY_SHARE:
             self._since_low_memory = 0.0
 
         if self._since_low_memory < LOW_MEMORY_PAUSE_SECONDS:
             return "the computer is short of memory"
-        if self._is_busy:
+        if self._processor.is_busy:
             return f"other programs are using over {busy_limit:.0%} of the processor (the setting busy_limit)"
         return ""
 
@@ -123,17 +130,10 @@ class LoadMeter:
             if process.pid == 0:  # Windows books idle time to it
                 continue
             with contextlib.suppress(psutil.Error, OSError):  # it has ended, or is not ours to inspect
-                self._is_hydra[process] = known[process] if process in known else _runs_hydra(process)
+                self._is_hydra[process] = known[process] if process in known else priority.runs_hydra(process)
                 if self._is_hydra[process] or priority.is_low(process):
                     used = process.cpu_times()
                     background[process] = used.user + used.system
         times = psutil.cpu_times()
         niced = getattr(times, "nice", 0.0)
         return _Reading(time.monotonic(), times.user + times.system + niced, niced, background)
-
-
-def _runs_hydra(process: psutil.Process) -> bool:
-    try:
-        return process.pid == os.getpid() or any(_HYDRA_PROGRAM.search(word) for word in process.cmdline())
-    except psutil.AccessDenied:
-        return False

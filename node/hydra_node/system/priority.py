@@ -4,6 +4,7 @@ import contextlib
 import ctypes
 import logging
 import os
+import re
 import sys
 from pathlib import Path
 
@@ -15,6 +16,7 @@ NICENESS = 10
 At the lowest priority, 19, a trainer on a busy machine could no longer answer its peers or leave a job cleanly.
 """
 _MACOS_THROTTLE_DISK = (0, 0, 3)  # IOPOL_TYPE_DISK, IOPOL_SCOPE_PROCESS, IOPOL_THROTTLE
+_HYDRA_PROGRAM = re.compile(r"(^|[/\\])hydra-(node|validator)(\.exe)?$|^hydra_(node|validator)[\w.]*$")
 
 _log = logging.getLogger(__name__)
 
@@ -51,6 +53,14 @@ def is_low(process: psutil.Process) -> bool:
     if sys.platform == "win32":
         return process.nice() in (psutil.BELOW_NORMAL_PRIORITY_CLASS, psutil.IDLE_PRIORITY_CLASS)
     return process.nice() > 0
+
+
+def runs_hydra(process: psutil.Process) -> bool:
+    """Return whether a process is this one, one of Hydra's commands or a sandbox. Raises psutil.NoSuchProcess."""
+    try:
+        return process.pid == os.getpid() or any(_HYDRA_PROGRAM.search(word) for word in process.cmdline())
+    except psutil.AccessDenied:
+        return False
 
 
 def _be_nice(process: psutil.Process) -> None:

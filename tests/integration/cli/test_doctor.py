@@ -53,7 +53,7 @@ def test_a_devnet_is_healthy(hydra: Command) -> None:
         "disk",
         "arithmetic",
         "sandbox",
-        "opencl",
+        "gpu",
         "keys",
         "chain",
         "seeds",

@@ -84,8 +84,10 @@ def test_arguments_stay_and_the_rest_follows_the_settings(tmp_path: Path, volunt
 def test_flags_override_the_saved_limits(tmp_path: Path, volunteer: Volunteer) -> None:
     volunteer.set_limits(memory_limit=1000, hours="09:00-10:00", on_battery=True)
     typed = {"threads": None, "cpu_limit": None, "memory_limit": "4000", "hours": "22:00-07:30", "on_battery": False}
+    typed["device"] = "cpu"
     limits = limit_source(Config.load(home=tmp_path), **FlagsOf(Limits).given(typed)).read()
     assert (limits.memory_limit, str(limits.hours), limits.on_battery) == (4000, "22:00-07:30", False)
+    assert limits.device == "cpu"
 
 
 def test_a_job_leaves_half_of_the_disk_unless_the_owner_allows_more(tmp_path: Path, volunteer: Volunteer) -> None:

@@ -75,7 +75,7 @@ def start(
 
 
 def status(client: Client, output: Output) -> None:
-    """Show what this computer is doing or why not, its unfinished duties, and what it has earned.
+    """Show what this computer is doing or why not, its GPUs, its unfinished duties, and what it has earned.
 
     Example: hydra-node volunteer status
     """
@@ -94,6 +94,7 @@ def status(client: Client, output: Output) -> None:
         lines.append(f"duties: unknown, because {error.what}")
     used_bytes = client.storage.used_bytes()
     lines.append(f"disk: {used_bytes / 1e9:.3f} GB used")
+    lines += [f"GPU: {card}" for card in found.cards]
     for trainer in found.trainers:
         is_cut_off = outage and trainer.state is TrainerState.WAITING
         detail = "it goes on by itself when the network is back" if is_cut_off else trainer.detail

@@ -2,6 +2,7 @@
 
 - Joining: `networks` deploys and joins networks. It reads the links of `join_link`, and uses `membership` to talk to
   the host of a hosted network. `diagnostics` checks a machine's setup.
+- GPUs: `graphics_cards` tests and describes them, and `card_load` measures who else uses one.
 - Tokens: `account` shows, stakes, sends and claims them, and `locked_funds` gets them back for somebody who leaves.
 - Jobs and campaigns: `listing` lists them, and `status` describes one, with the `documents` that peers provide.
   `escrow` waits for validators and appeals results. `computers` says who could train now, and `invitation_links` admit

@@ -24,6 +24,7 @@ from hydra_node.chain.tx.fees import current_price, market_fees
 from hydra_node.chain.tx.transactions import FeeCapError, funding_remedy
 from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.compute.exact import devices, graph, self_test
+from hydra_node.compute.exact.gpu import cards
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.address import PeerAddress, is_loopback, is_public, parse_listen
@@ -35,10 +36,15 @@ from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.transport.probe import probe
 from hydra_node.protocol.jobs import peer_discovery
+from hydra_node.roles.participant import graphics_cards
+from hydra_node.roles.participant.card_load import CardMeter, CardUser
+from hydra_node.session.config import InvalidConfigError, LimitSource
+from hydra_node.session.limits import Limits
 from hydra_node.session.session import Session
 from hydra_node.system import allocator, extras, terminal
 from hydra_node.system.sandbox import confinement
-from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
+from hydra_node.system.sandbox.confinement import DeviceAccess
+from hydra_node.system.sandbox.device_names import AUTO
 from hydra_node.system.sandbox.process import CallLimits, SandboxFailedError, call_once
 
 MIN_FREE_BYTES = 2 * 10**9
@@ -47,7 +53,7 @@ MAX_CLOCK_SKEW = 120
 CHECK_SECONDS = 10.0
 MIN_GAS = 1_000_000
 """The gas of about ten ordinary transactions, or one large one. A wallet should be able to pay for this much."""
-_SANDBOX_LIMITS = CallLimits(seconds=1800, memory=4 * 10**9)  # a driver compiles the whole self-test
+_SANDBOX_LIMITS = CallLimits(seconds=1800, memory=4 * 10**9)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +81,7 @@ def diagnose(session: Session) -> list[Finding]:
         run_check("disk", lambda: check_disk(config.data_dir or config.home)),
         run_check("arithmetic", check_arithmetic),
         run_check("sandbox", check_sandbox),
-        *check_devices(),
+        *_check_devices_of(session),
         run_check("keys", lambda: check_keys(session.keystore) if session.needs_password else _check_key(session)),
     ]
     peers = session.bootstrap()
@@ -118,7 +124,8 @@ def check_arithmetic() -> str:
     A trainer whose CPU gave other bits would be taken for a cheat, and lose its stake.
     """
     self_test.check("cpu")
-    return f"the CPU passes the self-test of version {graph.VERSION}; {_format_speed(devices.speed('cpu'))} per thread"
+    speed = graphics_cards.format_speed(devices.speed("cpu"))
+    return f"the CPU passes the self-test of version {graph.VERSION}; {speed} per thread"
 
 
 def check_sandbox() -> str:
@@ -135,38 +142,50 @@ def check_sandbox() -> str:
     return "Landlock and seccomp keep jobs from your files, your processes and the network"
 
 
-def check_devices() -> list[Finding]:
-    """Return a finding for each OpenCL device, such as a GPU, with its self-test's result and its speed.
+def check_devices(limits: Limits | None = None) -> list[Finding]:
+    """Return a finding for each GPU: its test's result, its speed, and why it is not used if it is not.
 
-    No finding counts as a problem, since the CPU can do all work.
+    No finding counts as a problem, since the CPU can do all work. `limits` has the settings `device` and `busy_limit`,
+    and defaults to a volunteer's.
     """
+    limits = limits or Limits.for_volunteer()
     if not extras.installed(extras.Extra.GPU):
-        return [Finding("opencl", f"not checked; to use a GPU, {extras.how_to_install(extras.Extra.GPU)}")]
-    try:
-        descriptions = devices.describe_opencl_devices()
-    except HydraError as error:
-        return [Finding("opencl", str(error))]
+        advice = f"not checked; to use a GPU, {extras.how_to_install(extras.Extra.GPU)}"
+        return [Finding("gpu", graphics_cards.untested_line(limits.device) or advice)]
+    listed = cards.all_cards()
+    cuda_models = {card.model for card in listed if card.name.startswith("cuda:")}
     findings = []
-    for device, description in descriptions.items():
-        if fault := devices.fault_of(device) or _fault_in_sandbox(device):
-            outcome = f"will not be used: {fault}"
-        else:
-            speed = _format_speed(devices.speed(device))
-            outcome = f"passes the self-test; {speed}; {confinement.confinement_warning(DeviceAccess.OPENCL)}"
-        findings.append(Finding(device, f"{description} {outcome}"))
-    return findings or [Finding("opencl", "no device; to use a GPU, install its vendor's OpenCL driver")]
+    if not cuda_models:  # if NVIDIA's driver is installed, this says what is wrong with it
+        findings += [Finding(each.name, each.describe()) for each in graphics_cards.survey_blocking(AUTO)]
+    for card in listed:
+        is_duplicate = card.name.startswith("opencl:") and card.model in cuda_models
+        if not is_duplicate or not graphics_cards.exclusion(card.name, limits.device):
+            findings.append(Finding(card.name, _check_card(card, limits)))
+    return findings or [Finding("gpu", "none was found; to use one, install its vendor's driver")]
 
 
-def _fault_in_sandbox(device: str) -> str:
+def _check_card(card: cards.Card, limits: Limits) -> str:
+    load = CardMeter(card.uuid).measure() if card.uuid else None  # before the tests use the card
+    if fault := devices.fault_of(card.name):  # in this process first, to tell its faults from the sandbox's
+        return graphics_cards.CardReport(card.name, card.description, fault).describe()
+    (report,) = graphics_cards.survey_blocking(card.name)
+    objection = graphics_cards.exclusion(card.name, limits.device)
+    if not objection and load and load.share(is_hydra_on_it=False) > limits.busy_limit:
+        objection = graphics_cards.busy_reason(limits.busy_limit)
+    remarks = [report.describe(objection)]
+    if not report.fault:
+        if load is None or any(user is CardUser.UNKNOWN for user, _ in load.uses):
+            remarks.append("its driver does not tell which programs use it, so pause a volunteer before a game")
+        remarks.append(confinement.confinement_warning(DeviceAccess.of(card.name)))
+    return "; ".join(filter(None, remarks))
+
+
+def _check_devices_of(session: Session) -> list[Finding]:
     try:
-        fault = call_once(partial(devices.fault_of, device), _SANDBOX_LIMITS, SandboxGrant(DeviceAccess.OPENCL))
-    except SandboxFailedError as error:
-        fault = error.what
-    return fault and f"its driver does not work in the sandbox that jobs run in ({fault})"
-
-
-def _format_speed(multiply_adds: float) -> str:
-    return f"{multiply_adds / 1e9:,.1f} billion multiply-adds/s"
+        limits = LimitSource(session.config.home, defaults=Limits.for_volunteer()).read()
+    except InvalidConfigError as error:
+        return [Finding("limits", "", str(error))]
+    return check_devices(limits)
 
 
 def check_kubo(api: str) -> str:
