@@ -11,6 +11,12 @@ from hydra_node.compute.exact.fused import kernels, simd
 from hydra_node.compute.exact.fused.instructions import LANES, TILE_PANELS
 
 
+def pretend(monkeypatch: pytest.MonkeyPatch, features: set[str]) -> None:
+    implied = {simd.AVX2} if simd.AVX512 in features else set()
+    for module in (kernels, simd):
+        monkeypatch.setattr(module, "target_has", (features | implied).__contains__)
+
+
 def product_module(triple: str) -> binding.ModuleRef:
     binding.initialize_all_targets()
     binding.initialize_all_asmprinters()
@@ -35,17 +41,28 @@ def assembly_of_product(triple: str, processor: str) -> str:
     ("triple", "processor", "feature", "accumulator", "count"),
     [
         ("aarch64-linux-gnu", "cortex-a76", "+neon", r"smlal2?\s+(v\d+).*\.h\[\d\]", 16),
-        ("x86_64-linux-gnu", "cascadelake", simd.AVX512, r"vpdpwssd.*(zmm\d+)", 8),
+        ("x86_64-linux-gnu", "cascadelake", simd.AVX512, r"vpdpwssd.*(zmm\d+)", 12),
+        ("x86_64-linux-gnu", "alderlake", simd.AVX2, r"vpdpwssd.*(ymm\d+)", 8),
     ],
-    ids=["arm", "vnni"],
+    ids=["arm", "vnni", "avx-vnni"],
 )
 def test_the_product_multiplies_and_accumulates_in_many_registers(
     monkeypatch: pytest.MonkeyPatch, triple: str, processor: str, feature: str, accumulator: str, count: int
 ) -> None:
-    for module in (kernels, simd):
-        monkeypatch.setattr(module, "target_has", lambda wanted: wanted == feature)
+    pretend(monkeypatch, {feature})
     assembly = assembly_of_product(triple, processor)
     assert len(set(re.findall(accumulator, assembly))) >= count
+
+
+def test_amd_with_avx2_multiplies_half_as_often_and_spills_no_sum(monkeypatch: pytest.MonkeyPatch) -> None:
+    pretend(monkeypatch, {simd.AVX2, simd.AMD})
+    assembly = assembly_of_product("x86_64-linux-gnu", "znver2")
+    loops = re.findall(r"^(\.LBB\w+):\n((?:\t.*\n)*?)\tj\w+\t\1$", assembly, re.MULTILINE)
+    innermost = [body for _, body in loops if "vpaddw" in body]
+    assert len(innermost) >= TILE_PANELS
+    for body in innermost:
+        assert body.count("vpaddw") == 2 * body.count("vpmaddwd")
+        assert not re.search(r"ymm.*\(%r[sb]p\)$", body, re.MULTILINE)
 
 
 def packed_panels(integers: np.ndarray) -> np.ndarray:
@@ -54,10 +71,14 @@ def packed_panels(integers: np.ndarray) -> np.ndarray:
     return np.ascontiguousarray(np.insert(vectors, range(0, vectors.shape[1], 32), np.float32(1).view(np.int32), 1))
 
 
-@pytest.mark.skipif(not simd.target_has(simd.AVX512), reason="the processor lacks AVX-512")
-@pytest.mark.parametrize("features", [{simd.AVX512}, {simd.AVX512, simd.AMD}], ids=["intel", "amd"])
-def test_both_wide_products_are_exact_for_the_largest_integers(monkeypatch: pytest.MonkeyPatch, features: set) -> None:
-    monkeypatch.setattr(kernels, "target_has", features.__contains__)
+@pytest.mark.parametrize("extension", [simd.AVX2, simd.AVX512])
+@pytest.mark.parametrize("vendor", [set(), {simd.AMD}], ids=["intel", "amd"])
+def test_all_wide_products_are_exact_for_the_largest_integers(
+    monkeypatch: pytest.MonkeyPatch, extension: str, vendor: set[str]
+) -> None:
+    if not simd.target_has(extension):
+        pytest.skip(f"the processor lacks {extension}")
+    pretend(monkeypatch, {extension} | vendor)
     triple = binding.get_process_triple()
     machine = binding.Target.from_triple(triple).create_target_machine(
         binding.get_host_cpu_name(), binding.get_host_cpu_features().flatten(), jit=True
@@ -67,7 +88,7 @@ def test_both_wide_products_are_exact_for_the_largest_integers(monkeypatch: pyte
     multiply = ctypes.CFUNCTYPE(None, *[ctypes.c_int64] * 9)(engine.get_function_address("product"))
     columns = TILE_PANELS * LANES
 
-    for rows, depth in [(16, 64), (1, 2), (7, 6), (13, 138), (16, 192)]:
+    for rows, depth in [(16, 64), (1, 2), (7, 6), (5, 14), (13, 138), (16, 192)]:
         integers = np.random.default_rng(depth).choice([-2047, -1, 0, 1234, 2047], (LANES + columns, depth))
         integers[[0, LANES]] = 2047
         left, right = packed_panels(integers[:LANES]), packed_panels(integers[LANES:])

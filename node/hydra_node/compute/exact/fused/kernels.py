@@ -35,6 +35,7 @@ from hydra_node.compute.exact.fused.instructions import (
 )
 from hydra_node.compute.exact.fused.simd import (
     AMD,
+    AVX2,
     AVX512,
     FLOATS,
     FOUR_INTS,
@@ -60,7 +61,6 @@ from hydra_node.compute.exact.weights import Encoding
 
 _COMPACT = [index for index in range(len(ENCODINGS)) if index != PLAIN]
 _WIDE_TILE_ROWS = 4
-_STEP_PAIRS = 3  # the vectors of a block that one pass of the wide product's innermost loop takes
 
 _Dots = dict[tuple[int, int], Variable]
 """The integer sums of a tile of a product, by row and panel."""
@@ -254,9 +254,7 @@ def multiply_panels(
     """
     product = _Product(result, row_bytes, left, right, rows, depth)
     done = columns.constant(0)
-    if target_has(AVX512):
-        # Only its 32 registers hold the 12 sums of 4 rows by 3 panels. Such a tile reads 7 vectors for 12
-        # multiplications, where a narrow one reads 9 for 8.
+    if target_has(AVX2):
         is_wide = columns.equals(TILE_PANELS * LANES)
         with only_if(is_wide):
             _multiply_wide(product, upcoming, upcoming_bytes)
@@ -266,6 +264,34 @@ def multiply_panels(
         _multiply_narrow(narrow, columns - panel * LANES)
 
 
+class _WideTiling(NamedTuple):
+    """How a processor multiplies a left panel with TILE_PANELS right panels. It does not affect the result.
+
+    Attributes:
+        panels: The right panels whose sums are in registers at once.
+        step_vectors: The vectors of a block that one pass of the innermost loop takes.
+        identity_vectors: How many of those are multiplied by Winograd's identity, two at a time. See `_WideBlock`.
+    """
+
+    panels: int
+    step_vectors: int
+    identity_vectors: int
+
+    @classmethod
+    def of_target(cls) -> _WideTiling:
+        if target_has(AVX512):
+            # Only its 32 registers hold the 12 sums of 4 rows by 3 panels. Such a tile reads 7 vectors for 12
+            # multiplications, where a narrow one reads 9 for 8. The identity for two of every three vectors gives all
+            # four vector units the same load.
+            return cls(TILE_PANELS, 3, 2 if target_has(AMD) else 0)
+        # Without VNNI, the identity takes as many instructions as the plain products, but half the multiplications.
+        return cls(1, 4, 4) if target_has(AMD) else cls(1, 2, 0)
+
+    def step_offset(self, step: Register) -> Register:
+        """Return where the vectors of a step begin within a packed block, whose first vector holds the scales."""
+        return (step * self.step_vectors + 1) * VECTOR_BYTES
+
+
 def _multiply_wide(product: _Product, upcoming: Register, upcoming_bytes: Register) -> None:
     """Compute and store the product with TILE_PANELS whole panels.
 
@@ -273,6 +299,7 @@ def _multiply_wide(product: _Product, upcoming: Register, upcoming_bytes: Regist
     however deep the product is. The totals wait on the stack meanwhile. In the result, rows that lie a power of two
     apart would evict each other from that cache.
     """
+    tiling = _WideTiling.of_target()
     height, row_bytes = _WIDE_TILE_ROWS, TILE_PANELS * VECTOR_BYTES
     tiles = (product.rows + (height - 1)) // height
     totals, zeros = (stack_vectors(tiles, rows * TILE_PANELS) for rows in (LANES, height))
@@ -281,72 +308,75 @@ def _multiply_wide(product: _Product, upcoming: Register, upcoming_bytes: Regist
     # A model's weights come from main memory, which keeps up only if they are requested at an even pace.
     lines_per_tile = upcoming_bytes // (product.blocks * tiles * VECTOR_BYTES) + 1
     with loop(product.blocks) as index:
-        block = _WideBlock(product, index)
+        block = _WideBlock(product, index, tiling)
         with loop(tiles) as tile:
             with loop(lines_per_tile) as line:
                 (upcoming + ((index * tiles + tile) * lines_per_tile + line) * VECTOR_BYTES).prefetch(2)
-            terms = block.terms(tile)
             so_far = index.equals(0).select(zeros, totals + tile * (height * row_bytes))
-            for offset in range(height):
-                row = tile * height + offset
-                is_final = index.equals(product.blocks - 1) & (row < product.rows)
-                target = is_final.select(product.result + row * product.row_bytes, totals + row * row_bytes)
-                for panel in range(TILE_PANELS):
-                    total = so_far.load(FLOATS, offset=offset * row_bytes + panel * VECTOR_BYTES)
-                    target.store(total + terms[offset, panel], offset=panel * VECTOR_BYTES)
+            for first in range(0, TILE_PANELS, tiling.panels):
+                panels = range(first, first + tiling.panels)
+                terms = block.terms(tile, panels)
+                for offset in range(height):
+                    row = tile * height + offset
+                    is_final = index.equals(product.blocks - 1) & (row < product.rows)
+                    target = is_final.select(product.result + row * product.row_bytes, totals + row * row_bytes)
+                    for panel in panels:
+                        total = so_far.load(FLOATS, offset=offset * row_bytes + panel * VECTOR_BYTES)
+                        target.store(total + terms[offset, panel], offset=panel * VECTOR_BYTES)
 
 
 class _WideBlock:
     """Emits the products of one block of a left panel with that block of TILE_PANELS right panels.
 
-    Of the four vector units of AMD's processors, only two multiply. The others can take over a third of that work
-    through Winograd's identity (1968), which is exact because a sum of two 12-bit integers fits 16 bits:
+    Of the four vector units of AMD's processors, at most two multiply integers. The others can take over some of that
+    work through Winograd's identity (1968), which is exact because a sum of two 12-bit integers fits 16 bits:
 
         a0 b0 + a1 b1 = (a0 + b1) (a1 + b0) - a0 a1 - b0 b1
 
-    The last two terms depend on only one operand each, so all tiles share them. Using the identity for two of every
-    three vectors gives all four units the same load.
+    The last two terms depend on only one operand each, so all tiles share them.
     """
 
-    def __init__(self, product: _Product, index: Register) -> None:
+    def __init__(self, product: _Product, index: Register, tiling: _WideTiling) -> None:
+        self._tiling = tiling
         self._panel_bytes = product.panel_bytes
         self._left = product.left + index * PACKED_BLOCK_BYTES
         first_right = product.right + index * PACKED_BLOCK_BYTES
         self._rights = [first_right + self._panel_bytes * panel for panel in range(TILE_PANELS)]
         self._pairs = minimum(product.pairs - index * (c.BLOCK // 2), c.BLOCK // 2)
-        self._steps = self._pairs // _STEP_PAIRS
-        self._uses_identity = target_has(AMD)
+        self._steps = self._pairs // tiling.step_vectors
+        self._identity_offsets = range(0, tiling.identity_vectors * VECTOR_BYTES, 2 * VECTOR_BYTES)
 
         excesses = [Variable(index.constant(0, INTS)) for _ in range(1 + TILE_PANELS)]
-        if self._uses_identity:
-            with loop(self._steps) as step:
-                for excess, panel in zip(excesses, [self._left, *self._rights], strict=True):
-                    excess.set(excess.get() + dot_pairs(*_two_vectors(panel + _step_offset(step))))
+        with loop(self._steps) as step:
+            for excess, panel in zip(excesses, [self._left, *self._rights], strict=True):
+                for offset in self._identity_offsets:
+                    excess.set(excess.get() + dot_pairs(*_two_vectors(panel + tiling.step_offset(step), offset)))
         left_excess, *self._right_excesses = (excess.get() for excess in excesses)
         self._left_starts = stack_vectors(index, 1)
         self._left_starts.store(left_excess * -1)
 
-    def terms(self, tile: Register) -> dict[tuple[int, int], Register]:
-        """Return what the block adds to a tile of some rows, as a vector for each row and panel."""
+    def terms(self, tile: Register, panels: range) -> dict[tuple[int, int], Register]:
+        """Return what the block adds to a tile of some rows, as a vector for each row and each of the `panels`."""
+        tiling = self._tiling
         left, starts = (address + tile * (4 * _WIDE_TILE_ROWS) for address in (self._left, self._left_starts))
         dots = {
-            (row, panel): Variable(starts.load_repeated(INTS, offset=4 * row) - excess)
+            (row, panel): Variable(starts.load_repeated(INTS, offset=4 * row) - self._right_excesses[panel])
             for row in range(_WIDE_TILE_ROWS)
-            for panel, excess in enumerate(self._right_excesses)
+            for panel in panels
         }
         # Each of the four tiles fetches a later block of one of the four panels. The left one comes from further away.
         fetched = (tile < TILE_PANELS).select(
             self._rights[0] + self._panel_bytes * tile, self._left + PACKED_BLOCK_BYTES
         )
         with loop(self._steps) as step:
-            at = _step_offset(step)
-            for vector in range(_STEP_PAIRS):
+            at = tiling.step_offset(step)
+            for vector in range(tiling.step_vectors if panels.start == 0 else 0):
                 (fetched + at).prefetch(1, offset=PACKED_BLOCK_BYTES + vector * VECTOR_BYTES)
-            if self._uses_identity:
-                self._add_two_vectors(dots, left, at)
-            for vector in range(2 if self._uses_identity else 0, _STEP_PAIRS):
+            for offset in self._identity_offsets:
+                self._add_two_vectors(dots, left, at, offset)
+            for vector in range(tiling.identity_vectors, tiling.step_vectors):
                 self._add_vector(dots, left, at, vector * VECTOR_BYTES)
-        with loop(self._pairs, start=self._steps * _STEP_PAIRS) as pair:
+        with loop(self._pairs, start=self._steps * tiling.step_vectors) as pair:
             self._add_vector(dots, left, pair * VECTOR_BYTES, VECTOR_BYTES)
         scales = [right.load(FLOATS) for right in self._rights]
         return {
@@ -359,21 +389,16 @@ class _WideBlock:
         for (row, panel), dot in dots.items():
             dot.set(dot.get() + dot_pairs((left + at).load_repeated(INTS, offset=offset + 4 * row), columns[panel]))
 
-    def _add_two_vectors(self, dots: _Dots, left: Register, at: Register) -> None:
-        columns = [_two_vectors(right + at) for right in self._rights]
+    def _add_two_vectors(self, dots: _Dots, left: Register, at: Register, offset: int) -> None:
+        columns = [_two_vectors(right + at, offset) for right in self._rights]
         for (row, panel), dot in dots.items():
-            a0, a1 = ((left + at).load_repeated(INTS, offset=offset + 4 * row) for offset in (0, VECTOR_BYTES))
+            a0, a1 = ((left + at).load_repeated(INTS, offset=offset + each + 4 * row) for each in (0, VECTOR_BYTES))
             b0, b1 = columns[panel]
             dot.set(dot.get() + dot_pairs(add_pairs(a0, b1), add_pairs(a1, b0)))
 
 
-def _step_offset(step: Register) -> Register:
-    """Return where the vectors of a step begin within a packed block, whose first vector holds the scales."""
-    return (step * _STEP_PAIRS + 1) * VECTOR_BYTES
-
-
-def _two_vectors(address: Register) -> tuple[Register, Register]:
-    return address.load(INTS), address.load(INTS, offset=VECTOR_BYTES)
+def _two_vectors(address: Register, offset: int) -> tuple[Register, Register]:
+    return address.load(INTS, offset=offset), address.load(INTS, offset=offset + VECTOR_BYTES)
 
 
 def _multiply_narrow(product: _Product, width: Register) -> None:

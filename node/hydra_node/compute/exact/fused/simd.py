@@ -39,6 +39,8 @@ They take a table of operands, a row count and a column count.
 
 AVX512 = "+avx512bw"
 """The processor feature by which `target_has` recognizes AVX-512 with instructions for int16."""
+AVX2 = "+avx2"
+"""The processor feature by which `target_has` recognizes AVX2, which every processor with AVX-512 has too."""
 AMD = "+sse4a"
 """The processor feature by which `target_has` recognizes AMD's processors."""
 WEBASSEMBLY = "+simd128"
@@ -50,7 +52,7 @@ _BITWISE = {"&": "and_", "|": "or_", "^": "xor", "<<": "shl", ">>": "ashr"}
 # x86 and WebAssembly have an instruction for `_dot_pairs`: its feature, its name in LLVM, and its lanes.
 _PAIR_INSTRUCTIONS = (
     (AVX512, "llvm.x86.avx512.pmaddw.d.512", 16),
-    ("+avx2", "llvm.x86.avx2.pmadd.wd", 8),
+    (AVX2, "llvm.x86.avx2.pmadd.wd", 8),
     ("+sse2", "llvm.x86.sse2.pmadd.wd", 4),
     (WEBASSEMBLY, "llvm.wasm.dot", 4),
 )
@@ -308,8 +310,8 @@ def add_pair_products(sums: Sequence[Register], factors: Register, columns: Regi
 
 
 def dot_pairs(left: Register, right: Register) -> Register:
-    """Emit the dot product of the two int16 in each lane of `left` with those of `right`. It needs AVX-512."""
-    _, name, width = _PAIR_INSTRUCTIONS[0]
+    """Emit the dot product of the two int16 in each lane of `left` with those of `right`. ARM lacks this."""
+    name, width = next((name, width) for feature, name, width in _PAIR_INSTRUCTIONS if target_has(feature))
     return _dot_pairs(name, width, left, right)
 
 
