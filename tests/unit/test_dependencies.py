@@ -12,9 +12,11 @@ from hydra_node.system.extras import MODULES, Extra
 from tests.support.paths import ROOT
 from tests.support.systems import needs_dev_tools
 
-NEVER_IMPORTED = {"defusedxml", "sentencepiece"}
-"""openpyxl loads defusedxml against XML bombs.
+NEVER_IMPORTED = {"defusedxml", "nvidia-cuda-nvrtc", "sentencepiece"}
+"""openpyxl loads defusedxml against XML bombs, and cuda-bindings loads NVRTC.
 transformers loads sentencepiece for tokenizers that have no tokenizer.json."""
+NOT_ON_MACOS = {"cuda-bindings", "nvidia-cuda-nvrtc"}
+"""An extra is complete without these, so `MODULES` must not list them."""
 OPTIONAL = {"ray"}
 """Optional dependencies, imported on demand."""
 
@@ -52,7 +54,8 @@ def test_declared_dependencies_match_imports() -> None:
     assert {module: names for module, names in used.items() if not names & declared} == {}
     assert declared - {name for names in used.values() for name in names} - NEVER_IMPORTED == set()
     for extra in Extra:
-        assert {name for module in MODULES[extra] for name in used.get(module, {module})} == declared_for(extra)
+        listed = {name for module in MODULES[extra] for name in used.get(module, {module})}
+        assert listed == declared_for(extra) - NOT_ON_MACOS
 
 
 def installed_for(name: str, extras: set[str], found: dict[str, str]) -> None:

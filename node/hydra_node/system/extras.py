@@ -46,9 +46,9 @@ MODULES = {
         "threadpoolctl",
     ),
     Extra.VALIDATOR: (*_MODELS, "anyascii", "av", "sklearn", "threadpoolctl"),
-    Extra.GPU: ("pyopencl",),
+    Extra.GPU: ("pynvml", "pyopencl"),
 }
-"""The top-level Python modules that each group of optional dependencies installs."""
+"""The top-level Python modules that each group of optional dependencies installs on every system."""
 
 _TOOL_INSTALLERS = {
     "uv-receipt.toml": "uv tool install --compile-bytecode --torch-backend cpu",

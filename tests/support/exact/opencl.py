@@ -1,16 +1,16 @@
-"""OpenCL for tests. As a program, it runs the self-test and some random graphs on the first device:
+"""OpenCL for tests. As a program, it runs the self-test, each kernel for products and some random graphs on the first device:
 
 python -m tests.support.exact.opencl [SEED...]
 """
 
 import sys
-from dataclasses import replace
-from unittest import mock
 
 import pytest
 
 from hydra_node.compute.exact import self_test
 from hydra_node.compute.exact.backends import executor
+from hydra_node.compute.exact.gpu import cards, products
+from hydra_node.compute.exact.gpu.compiler import compiler_for
 from tests.support.exact.random_graphs import random_graph
 
 DEVICE = "opencl:0"
@@ -18,17 +18,8 @@ DEVICE = "opencl:0"
 
 def require_opencl():
     pytest.importorskip("pyopencl", reason="OpenCL needs the extra gpu")
-    from hydra_node.compute.exact.opencl import drivers
-
-    if not drivers.devices():
+    if not cards.cards_of("opencl"):
         pytest.skip("no OpenCL driver is installed; on Debian, pocl-opencl-icd is one for the CPU")
-
-
-def limited(**limits):
-    """Return a context in which the device reports other limits."""
-    from hydra_node.compute.exact.opencl import drivers
-
-    return mock.patch.object(drivers, "devices", return_value={DEVICE: replace(drivers.find(DEVICE), **limits)})
 
 
 def differing_outputs(seed):
@@ -40,9 +31,9 @@ def differing_outputs(seed):
 
 
 if __name__ == "__main__":
-    from hydra_node.compute.exact.opencl import drivers
-
     self_test.check(DEVICE)
+    compiler = compiler_for(DEVICE)
+    compiler.prepare(products.kernels_for(compiler.runtime.target))
     for seed in sys.argv[1:]:
         assert not differing_outputs(int(seed)), seed
-    print(drivers.find(DEVICE).description)
+    print(cards.find(DEVICE).description)

@@ -71,7 +71,9 @@ def sweep_round() -> tuple[ir.Fusion, dict[ir.Buffer, Array]]:
     levels = add(ir.Constant(int(np.float32(LEVELS).view(np.int32))))
     unary = [(operator, types) for operator, each in ELEMENTWISE.items() for types in each if len(types) == 1]
     cases = [(operator, types, (value,)) for operator, types in unary if operator is not Operator.COPY]
-    cases += [(Operator.DIVIDE, (DType.FLOAT,) * 2, pair) for pair in ((levels, value), (value, levels))]  # as in packing
+    cases += [
+        (Operator.DIVIDE, (DType.FLOAT,) * 2, pair) for pair in ((levels, value), (value, levels))
+    ]  # as in packing
     factor, shift = add(ir.Constant(_SCRAMBLE)), add(ir.Constant(15))
     for operator, types, operands in cases:
         result = apply(operator, types[-1], *operands)

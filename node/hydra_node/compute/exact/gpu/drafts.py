@@ -49,7 +49,7 @@ class Demand:
 
 
 @dataclass(eq=False, slots=True)
-class Draft:
+class FusionDraft:
     """A fusion over `size` positions that is not yet complete.
 
     Attributes:
@@ -68,6 +68,11 @@ class Draft:
     sinks: list[ir.Sink] = field(default_factory=list)
     keys: list[tuple[int, Access]] = field(default_factory=list)
     values: dict[tuple[int, Access], int] = field(default_factory=dict)
+
+    @property
+    def nodes(self) -> set[int]:
+        """The nodes of which the fusion has any elements."""
+        return {node for node, _ in self.keys}
 
     def add(self, node: int, access: Access, step: ir.Step) -> None:
         """Append a step that has the element `access` of a `node` at each position."""

@@ -53,7 +53,9 @@ def pack(matrix: Array) -> Array:
         scales = np.where(np.isfinite(peaks), peaks / np.float32(constants.LEVELS), np.float32(np.nan))
     scales[:, :, rows:] = 0
     planes = np.stack([integers >> 8, integers]).astype(np.uint8).reshape(2, -1, ir.LINE_GROUP, 4, 16)
-    return np.concatenate([planes.transpose(1, 0, 3, 2, 4).reshape(-1).view(np.int32), scales.reshape(-1).view(np.int32)])
+    return np.concatenate(
+        [planes.transpose(1, 0, 3, 2, 4).reshape(-1).view(np.int32), scales.reshape(-1).view(np.int32)]
+    )
 
 
 def unpack(words: Array) -> tuple[Array, Array]:
@@ -95,7 +97,7 @@ def _evaluate(step: ir.Step, fusion: ir.Fusion, values: Sequence[Array], content
     load = ir.load_of(step)
     assert load is not None
     elements = _elements(load.access, fusion.size)
-    if isinstance(step, ir.Fold):
+    if isinstance(step, ir.FoldedLoad):
         return _fold(step.opcode, [_read(load, elements + n * step.stride, contents) for n in range(step.count)])
     if isinstance(step, ir.Lookup):
         rows = values[step.row]
@@ -115,7 +117,9 @@ def _feed(sink: ir.Sink, values: Array, fusion: ir.Fusion, target: Array) -> Non
         target[:] = pack(matrix.reshape(-1, sink.rows, depth).view(np.float32))
     else:
         columns = matrix.reshape(-1, depth).T
-        target[:] = np.concatenate([_fold(sink.opcode, columns[first : first + BLOCK]) for first in range(0, depth, BLOCK)])
+        target[:] = np.concatenate(
+            [_fold(sink.opcode, columns[first : first + BLOCK]) for first in range(0, depth, BLOCK)]
+        )
 
 
 def _multiply(dot: ir.Dot, shape: Shape, contents: Contents) -> Array:

@@ -26,7 +26,7 @@ LINE_BYTES = 2 * BLOCK + 4
 """The bytes of a packed line, with its scale."""
 
 
-class Origin(enum.Enum):
+class BufferOrigin(enum.Enum):
     """Where the content of a buffer on a GPU comes from, which decides where the buffer lies and how long it lives."""
 
     FROZEN = enum.auto()
@@ -40,7 +40,7 @@ class Buffer:
     """An array in a GPU's memory whose address is not yet known. `name` is that of an input or an output."""
 
     nbytes: int
-    origin: Origin = Origin.TEMPORARY
+    origin: BufferOrigin = BufferOrigin.TEMPORARY
     name: str = ""
     encoding: Encoding = Encoding.FLOAT32
 
@@ -65,7 +65,7 @@ class Load(Struct, frozen=True):
     dtype: DType
 
 
-class Fold(Struct, frozen=True):
+class FoldedLoad(Struct, frozen=True):
     """A step that combines `count` elements from first to last. The first is `start`, and they lie `stride` apart."""
 
     start: Load
@@ -101,7 +101,7 @@ class Compute(Struct, frozen=True):
     operands: tuple[int, ...]
 
 
-Step = Constant | Index | Load | Fold | Lookup | Dot | Compute
+Step = Constant | Index | Load | FoldedLoad | Lookup | Dot | Compute
 
 
 class Store(Struct, frozen=True):
@@ -128,7 +128,7 @@ class Pack(Struct, frozen=True):
 class Reduce(Struct, frozen=True):
     """A sink that combines each block of each row of the tiling or, if it `is_transposed`, of each column.
 
-    The results have the shape (blocks, rows of all batches). A `Fold` over the blocks completes the reduction.
+    The results have the shape (blocks, rows of all batches). A `FoldedLoad` over the blocks completes the reduction.
     """
 
     step: int
@@ -208,7 +208,7 @@ def load_of(step: Step) -> Load | None:
     match step:
         case Load():
             return step
-        case Fold():
+        case FoldedLoad():
             return step.start
         case Lookup():
             return step.first_row
@@ -249,5 +249,5 @@ def traffic_bytes(launch: Launch) -> int:
             moved += step.left.nbytes + step.right.nbytes
         elif load := load_of(step):
             elements = launch.size if isinstance(step, Lookup) else load.access.distinct
-            moved += load.buffer.encoding.nbytes(elements * (step.count if isinstance(step, Fold) else 1))
+            moved += load.buffer.encoding.nbytes(elements * (step.count if isinstance(step, FoldedLoad) else 1))
     return moved

@@ -59,7 +59,7 @@ class Miniature:
                 return ir.Index(_shrink(step.access, size))
             case ir.Load():
                 return self._load(step, size)
-            case ir.Fold():
+            case ir.FoldedLoad():
                 return replace(step, start=self._load(step.start, size, 3 * _TERMS), count=_TERMS, stride=3)
             case ir.Lookup():
                 return replace(step, first_row=self._load(step.first_row, size, 5 * _TERMS), length=_TERMS, stride=5)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from hydra_node.compute.exact.fused.instructions import ceil_div
 from hydra_node.compute.exact.fused.planner import Arena
-from hydra_node.compute.exact.gpu.launches import Buffer, Launch, Origin, read_by, written_by
+from hydra_node.compute.exact.gpu.launches import Buffer, Launch, BufferOrigin, read_by, written_by
 
 ALIGNMENT = 128
 """The bytes of a GPU's cache line, at a multiple of which each buffer begins."""
@@ -53,13 +53,15 @@ def place(launches: Sequence[Launch]) -> Placement:
     last_use = {buffer: number for number, (read, written) in enumerate(uses) for buffer in (*read, *written)}
     # With the trained weights first, all graphs of a model have them in the same place, and need them copied only once.
     named = sorted(last_use, key=lambda buffer: (not buffer.name.startswith("state/"), buffer.name))
-    inputs, outputs = ([each for each in named if each.origin is origin] for origin in (Origin.INPUT, Origin.OUTPUT))
+    inputs, outputs = (
+        [each for each in named if each.origin is origin] for origin in (BufferOrigin.INPUT, BufferOrigin.OUTPUT)
+    )
     arena = Arena()
     offsets = {buffer: arena.allocate(aligned(buffer.nbytes)) for buffer in (*inputs, *outputs)}
 
     expiring = defaultdict(list)
     for buffer, number in last_use.items():
-        if buffer.origin is Origin.TEMPORARY:
+        if buffer.origin is BufferOrigin.TEMPORARY:
             expiring[number + (_REST if buffer.nbytes <= _SMALL_BYTES else 0)].append(buffer)
     tenants, strands = _Tenants(), _Strands()
     writers: dict[Buffer, list[int]] = defaultdict(list)
@@ -80,7 +82,7 @@ def place(launches: Sequence[Launch]) -> Placement:
             writers[buffer] = [*strands.latest([*writers[buffer], number])]
         for buffer in expiring.pop(number, ()):
             arena.free(offsets[buffer])
-    frozen = [buffer for buffer in named if buffer.origin is Origin.FROZEN]
+    frozen = [buffer for buffer in named if buffer.origin is BufferOrigin.FROZEN]
     return Placement(offsets, arena.size, frozen, inputs, outputs, strands.dependencies)
 
 

@@ -21,8 +21,8 @@ from hydra_node.compute.exact.constants import BLOCK
 from hydra_node.compute.exact.fused.instructions import OPCODES, ceil_div
 from hydra_node.compute.exact.gpu import launches as ir
 from hydra_node.compute.exact.gpu.access import Access
-from hydra_node.compute.exact.gpu.drafts import Demand, Draft
-from hydra_node.compute.exact.gpu.launches import Buffer, Launch, Origin
+from hydra_node.compute.exact.gpu.drafts import Demand, FusionDraft
+from hydra_node.compute.exact.gpu.launches import Buffer, Launch, BufferOrigin
 from hydra_node.compute.exact.gpu.placement import Placement, place
 from hydra_node.compute.exact.graph import ELEMENTWISE, Graph, Node, Operator, View, contiguous_strides
 from hydra_node.compute.exact.weights import Encoding
@@ -34,7 +34,7 @@ _SHALLOW = 2 * BLOCK  # up to this depth, writing a product and reading it again
 _SHORT = 16  # up to this length, a reduction would leave most of a tile empty
 _NEAR = 64  # nodes; what is computed for a later reader occupies memory for too long
 _MAX_LAZY_NODES = 32
-_MAX_LAZY_TENSORS = 4  # each takes registers, and stays in memory while a lazy node depends on it
+_MAX_LAZY_TENSORS = 4  # each stays in memory while a lazy node depends on it
 _MAX_STEPS = 64
 _MAX_SINKS = 8
 _MAX_REPEATED_NODES = 12
@@ -70,16 +70,17 @@ def plan(graph: Graph, encodings: Mapping[str, Encoding]) -> GpuPlan:
 
 
 class _Recipe(NamedTuple):
-    """What computing a lazy node takes: the operators of all lazy `nodes`, and how many large `tensors` they read."""
+    """What computing a lazy node takes: the operators of all lazy `nodes`, and their `reads` of large `tensors`."""
 
     nodes: list[Operator]
+    reads: int
     tensors: int
 
     @property
     def is_cheap(self) -> bool:
         """Whether computing the node again reads no more than loading it would, and takes little time."""
         is_elementwise = all(operator in ELEMENTWISE for operator in self.nodes)
-        return is_elementwise and self.tensors <= 1 and len(self.nodes) <= _MAX_REPEATED_NODES
+        return is_elementwise and self.reads <= 1 and len(self.nodes) <= _MAX_REPEATED_NODES
 
 
 class _Planner:
@@ -98,11 +99,11 @@ class _Planner:
             if node.operator is not Operator.INPUT:
                 self._note_reads(index, node)
             elif encoding := encodings.get(node.name):
-                self._stored[index] = Buffer(encoding.nbytes(node.size), Origin.FROZEN, node.name, encoding)
+                self._stored[index] = Buffer(encoding.nbytes(node.size), BufferOrigin.FROZEN, node.name, encoding)
             else:
-                self._stored[index] = Buffer(4 * node.size, Origin.INPUT, node.name)
+                self._stored[index] = Buffer(4 * node.size, BufferOrigin.INPUT, node.name)
         for name, view in graph.outputs.items():
-            output = Buffer(4 * view.size, Origin.OUTPUT, name)
+            output = Buffer(4 * view.size, BufferOrigin.OUTPUT, name)
             self._add(self._store(view, view.node, output, Access.in_order(view.size)))
 
     def _note_reads(self, index: int, node: Node) -> None:
@@ -133,7 +134,7 @@ class _Planner:
         return Demand(view, due, ir.Store(0, buffer, target, self._nodes[view.node].dtype))
 
     def _is_frozen(self, view: View) -> bool:
-        return view.node in self._stored and self._stored[view.node].origin is Origin.FROZEN
+        return view.node in self._stored and self._stored[view.node].origin is BufferOrigin.FROZEN
 
     def run(self) -> None:
         for index, node in enumerate(self._nodes):
@@ -149,9 +150,8 @@ class _Planner:
         match node.operator:
             case Operator.INPUT | Operator.CONSTANT | Operator.RANGE:
                 pass
-            case Operator.MATMUL if node.operands[0].shape[2] <= _SHALLOW:
-                left, right = node.operands
-                self._dots[index] = ir.Dot(self._packed(left), self._packed(right), left.shape[2])
+            case Operator.MATMUL if _is_shallow(node):
+                self._dot(index)
             case Operator.MATMUL:
                 self._multiply(index, node)
             case Operator.CONCAT:
@@ -176,6 +176,12 @@ class _Planner:
         demand = self._packs.get(matrix) or _pack(matrix, self._cursor)
         self._meet(demand)
         return demand.sink.buffer
+
+    def _dot(self, index: int) -> ir.Dot:
+        if index not in self._dots:
+            left, right = self._nodes[index].operands
+            self._dots[index] = ir.Dot(self._packed(left), self._packed(right), left.shape[2])
+        return self._dots[index]
 
     def _multiply(self, index: int, node: Node) -> None:
         left, right = node.operands
@@ -211,7 +217,7 @@ class _Planner:
         """Return the buffer with a node's result, after computing it if the node is lazy."""
         if index not in self._stored:
             size = self._nodes[index].size
-            draft = Draft(size, wanted=index)
+            draft = FusionDraft(size, wanted=index)
             self._value(draft, index, Access.in_order(size))
             self._finish(draft)
         return self._stored[index]
@@ -219,20 +225,20 @@ class _Planner:
     def _meet(self, demand: Demand) -> None:
         if not demand.is_met:
             demand.is_met = True
-            draft = Draft(demand.view.size)
+            draft = FusionDraft(demand.view.size)
             access = demand.access(demand.is_transposed)
             draft.adopt_tiling(*demand.tiling(demand.is_transposed))
             draft.attach(demand, self._value(draft, demand.view.node, access), demand.is_transposed)
             self._finish(draft)
 
-    def _value(self, draft: Draft, index: int, access: Access) -> int:
+    def _value(self, draft: FusionDraft, index: int, access: Access) -> int:
         """Return the number of the step that has a node's element `access` at each position, and add it if needed."""
         if (index, access) not in draft.values:
             step = None if index in self._stored else self._inline(draft, index, access)
             draft.add(index, access, step or self._load(index, access))
         return draft.values[index, access]
 
-    def _inline(self, draft: Draft, index: int, access: Access) -> ir.Step | None:  # noqa: PLR0911  one for each kind
+    def _inline(self, draft: FusionDraft, index: int, access: Access) -> ir.Step | None:  # noqa: PLR0911  one for each kind
         """Return a step that computes a lazy node at `access`, or None if it is better or necessary to store it."""
         node = self._nodes[index]
         if node.operator is Operator.CONSTANT:
@@ -244,7 +250,7 @@ class _Planner:
         if node.operator is Operator.MATMUL:
             _, rows, columns = node.shape
             fits = access == Access.in_order(node.size) and draft.adopt_tiling(rows, columns)
-            return self._dots[index] if fits else None
+            return self._dot(index) if fits else None
         if node.operator in _REDUCTIONS:
             return self._fold(index, access) if index == draft.wanted or draft.columns is None else None
         if node.operator is Operator.GATHER:
@@ -266,41 +272,41 @@ class _Planner:
             return recipe.is_cheap
         return recipe.is_cheap and len(recipe.nodes) <= _MAX_BROADCAST_NODES and _SLOW.isdisjoint(recipe.nodes)
 
-    def _fold(self, index: int, access: Access) -> ir.Fold | None:
+    def _fold(self, index: int, access: Access) -> ir.FoldedLoad | None:
         node = self._nodes[index]
         (terms,) = node.operands
         opcode, depth = OPCODES[_REDUCTIONS[node.operator], node.dtype], terms.shape[2]
         if depth > _SHORT:
             blocks = ir.Load(self._due[index][0].sink.buffer, access, node.dtype)
-            return ir.Fold(blocks, opcode, ceil_div(depth, BLOCK), node.size)
+            return ir.FoldedLoad(blocks, opcode, ceil_div(depth, BLOCK), node.size)
         start = access.then(Access.of(terms.offset, zip(terms.shape[:2], terms.strides[:2], strict=True)))
-        return start and ir.Fold(self._load(terms.node, start), opcode, depth, terms.strides[2])
+        return start and ir.FoldedLoad(self._load(terms.node, start), opcode, depth, terms.strides[2])
 
     def _recipe(self, index: int, also_stored: Collection[int] = ()) -> _Recipe:
         size = self._nodes[index].size
-        lazy, pending, tensors = {index}, [index], set()
+        lazy, pending, reads = {index}, [index], set()
         while pending and len(lazy) <= _MAX_LAZY_NODES:
             node = self._nodes[pending.pop()]
             for view in node.operands if node.operator in ELEMENTWISE else ():
                 if view.node in self._stored or view.node in also_stored:
                     read = Access.of_view(view)
                     if 2 * read.distinct > size:
-                        tensors.add((view.node, read))
+                        reads.add((view.node, read))
                 elif view.node not in lazy and self._nodes[view.node].operands:
                     lazy.add(view.node)
                     pending.append(view.node)
-        return _Recipe([self._nodes[each].operator for each in lazy], len(tensors))
+        return _Recipe([self._nodes[each].operator for each in lazy], len(reads), len({node for node, _ in reads}))
 
-    def _finish(self, draft: Draft) -> None:
+    def _finish(self, draft: FusionDraft) -> None:
         """Let a draft do all further work that is worthwhile, and append it to the launches."""
         whole: dict[int, Access] = {}  # the nodes of which the draft has every element
         seen = 0
         while seen < len(draft.keys):  # which grows
             index, access = draft.keys[seen]
             seen += 1
+            self._meet_other_demands(draft, index, access)
             if index not in whole and access.covers(self._nodes[index].size):
                 whole[index] = access
-                self._meet_other_demands(draft, index, access)
                 if index not in self._stored:
                     self._compute_readers(draft, index, access)
 
@@ -315,7 +321,7 @@ class _Planner:
         if draft.sinks:
             self.launches.append(draft.fusion())
 
-    def _meet_other_demands(self, draft: Draft, index: int, access: Access) -> None:
+    def _meet_other_demands(self, draft: FusionDraft, index: int, access: Access) -> None:
         # Packing a node for the backward pass saves memory only if that spares keeping the node itself.
         is_kept = index in self._stored or any(each > self._cursor + _NEAR for each in self._readers[index])
         is_input = self._nodes[index].operator is Operator.INPUT
@@ -329,7 +335,7 @@ class _Planner:
                     draft.attach(demand, draft.values[index, access], is_transposed)
                     break
 
-    def _compute_readers(self, draft: Draft, index: int, access: Access) -> None:
+    def _compute_readers(self, draft: FusionDraft, index: int, access: Access) -> None:
         for reader in self._readers[index]:
             node = self._nodes[reader]
             is_new = reader not in self._computed and reader <= self._cursor + _NEAR
@@ -338,8 +344,8 @@ class _Planner:
             if is_aligned and self._is_within_reach(draft, reader, access, set()):
                 self._value(draft, reader, access)
 
-    def _is_within_reach(self, draft: Draft, index: int, access: Access, added: set[tuple[int, Access]]) -> bool:
-        """Return whether a draft can compute a node at `access` without another launch. `added` collects new steps."""
+    def _is_within_reach(self, draft: FusionDraft, index: int, access: Access, added: set[tuple[int, Access]]) -> bool:
+        """Return whether a draft can already compute a node at `access`. `added` collects the new steps."""
         if (index, access) in draft.values or (index, access) in added:
             return True
         added.add((index, access))
@@ -348,8 +354,21 @@ class _Planner:
             return False
         if index in self._stored or not node.operands:
             return True
+        if _is_shallow(node):
+            fits = access == Access.in_order(node.size) and node.shape[1:] == (draft.rows, draft.columns)
+            return fits and all(self._is_independent(draft, view.node, set()) for view in node.operands)
         reads = _operand_accesses(node, access) if node.operator in ELEMENTWISE and access.covers(node.size) else None
         return reads is not None and all(self._is_within_reach(draft, *read, added) for read in reads)
+
+    def _is_independent(self, draft: FusionDraft, index: int, seen: set[int]) -> bool:
+        """Return whether a node can be computed now, by a launch before the draft that repeats none of its work."""
+        node = self._nodes[index]
+        if index in self._stored or index in seen or not node.operands:
+            return True
+        seen.add(index)
+        if node.operator not in ELEMENTWISE or len(seen) > _MAX_REPEATED_NODES or index in draft.nodes:
+            return False
+        return all(self._is_independent(draft, view.node, seen) for view in node.operands)
 
     def _is_worth_storing(self, index: int, also_stored: Collection[int]) -> bool:
         waiting = [self._nodes[each].operator for each in self._readers[index] if each not in self._computed]
@@ -368,6 +387,10 @@ def _operand_accesses(node: Node, access: Access) -> list[tuple[int, Access]] | 
             return None
         reads.append((view.node, read))
     return reads
+
+
+def _is_shallow(node: Node) -> bool:
+    return node.operator is Operator.MATMUL and node.operands[0].shape[2] <= _SHALLOW
 
 
 def _is_transposed(matrix: View) -> bool:

@@ -20,6 +20,7 @@ THREADS = 256
 LANES = 4
 """The adjacent elements that a thread can read or write with one instruction."""
 _STAGE_BYTES = 4 * (BLOCK * 68 + THREADS)  # STAGE_WORDS in common.h
+_MAX_EARLY_LOADS = 4  # whose values for all passes fit the registers at once
 _SCATTER_THREADS = 1 << 15  # each scans the whole index, so more of them than run at once would only add work
 
 
@@ -55,7 +56,7 @@ def _element(text: Text, access: Access, position: str) -> str:
 
 
 def _loop(variable: str, count: int) -> str:
-    return f"#pragma unroll\nfor (uint {variable} = 0; {variable} < {count}; {variable}++) {{"
+    return f"UNROLL for (uint {variable} = 0; {variable} < {count}; {variable}++) {{"
 
 
 class _FusionRenderer:
@@ -65,7 +66,7 @@ class _FusionRenderer:
         self._lines = self._text.lines
         self._is_regular = (fusion.tiling.columns if fusion.tiling else fusion.size) % LANES == 0
         # A fold has few positions and much to do at each, so it needs all the threads that it can get.
-        has_folds = any(isinstance(step, ir.Fold) for step in fusion.steps)
+        has_folds = any(isinstance(step, ir.FoldedLoad) for step in fusion.steps)
         self._lanes = LANES if fusion.tiling or (self._is_regular and not has_folds) else 1
         self._passes = BLOCK * BLOCK // (THREADS * LANES) if fusion.tiling else 1
 
@@ -73,15 +74,21 @@ class _FusionRenderer:
         fusion, text = self._fusion, self._text
         groups = self._find_tile(fusion.tiling) if fusion.tiling else self._find_positions()
         self._lines += [f"int v{number}[{self._passes * self._lanes}];" for number in range(len(fusion.steps))]
-        for number, step in enumerate(fusion.steps):
-            if isinstance(step, ir.Load):
-                self._load(f"v{number}", step)
+        loads = [(f"v{number}", step) for number, step in enumerate(fusion.steps) if isinstance(step, ir.Load)]
+        wide = sum(self._spacing(load.access) is not _Spacing.SAME for _, load in loads)
+        early, late = (loads, []) if wide <= _MAX_EARLY_LOADS else ([], loads)
+        self._begin_pass()
+        for values, load in early:
+            self._load(values, load)
+        self._lines.append("}")
         for number, step in enumerate(fusion.steps):
             if isinstance(step, ir.Dot):
                 operands = f"{text.buffer(step.left)}, {text.buffer(step.right)}, {text.number(step.depth)}"
                 self._lines.append(f"multiply_tile(stage, t, {operands}, v{number});")
 
         self._begin_pass()
+        for values, load in late:
+            self._load(values, load)
         self._begin_lane()
         for number, step in enumerate(fusion.steps):
             if not isinstance(step, ir.Load | ir.Dot):
@@ -92,12 +99,14 @@ class _FusionRenderer:
                 self._store(sink)
         self._lines.append("}")
 
-        staged = None
+        staged, is_in_use = None, any(isinstance(step, ir.Dot) for step in fusion.steps)
         for sink in sorted(fusion.sinks, key=lambda each: each.step):
             if not isinstance(sink, ir.Store):
+                if is_in_use:
+                    self._lines.append("SYNCHRONIZE();")
                 if sink.step != staged:
                     self._lines.append(f"stage_values(stage, t, v{sink.step});")
-                staged = sink.step
+                staged, is_in_use = sink.step, True
                 self._drain(sink)
         return text.call(groups, threads=THREADS, resident=2, shared_bytes=_STAGE_BYTES if fusion.tiling else 0)
 
@@ -150,13 +159,12 @@ class _FusionRenderer:
 
     def _load(self, values: str, load: ir.Load) -> None:
         source, encoding, spacing = self._text.buffer(load.buffer), load.buffer.encoding, self._spacing(load.access)
-        self._begin_pass()
         if spacing is _Spacing.ADJACENT:
             element = _element(self._text, load.access, "first")
-            self._lines.append(f"load_four_{encoding}({source}, {element}, {values} + 4 * pass); }}")
+            self._lines.append(f"load_four_{encoding}({source}, {element}, {values} + 4 * pass);")
         else:
             element = self._begin_elements(load.access, spacing)
-            self._lines.append(f"{values}[k] = load_{encoding}({source}, {element}); }} }}")
+            self._lines.append(f"{values}[k] = load_{encoding}({source}, {element}); }}")
 
     def _store(self, store: ir.Store) -> None:
         target, spacing = self._text.buffer(store.buffer), self._spacing(store.access)
@@ -167,7 +175,7 @@ class _FusionRenderer:
             element = self._begin_elements(store.access, spacing)
             self._lines.append(f"if (lane < count) {target}[{element}] = v{store.step}[k]; }}")
 
-    def _compute(self, value: str, step: ir.Constant | ir.Index | ir.Compute | ir.Fold | ir.Lookup) -> None:
+    def _compute(self, value: str, step: ir.Constant | ir.Index | ir.Compute | ir.FoldedLoad | ir.Lookup) -> None:
         text = self._text
         match step:
             case ir.Constant():
@@ -180,7 +188,7 @@ class _FusionRenderer:
                 # A negative row is so large as a uint that one comparison excludes it too.
                 row = f"as_uint(v{step.row}[k])"
                 expression = f"{row} < {text.number(step.length)} ? {self._nth(step.first_row, row, step.stride)} : 0"
-            case ir.Fold():
+            case ir.FoldedLoad():
                 term, expression = self._nth(step.start, "n", step.stride), f"total{len(self._lines)}"
                 self._lines += [
                     f"int {expression}; {{ uint n = 0; {expression} = {term}; }}",

@@ -58,21 +58,17 @@ FUNCTION uint first_position(Tile t, uint pass) {
 
 // Put each thread's 16 values on the stage, with zeros for the positions that do not exist.
 FUNCTION void stage_values(LOCAL int *stage, Tile t, const int *values) {
-  SYNCHRONIZE();
   if (t.top + 64 <= t.rows && t.left + 64 <= t.columns) {
-#pragma unroll
-    for (uint pass = 0; pass < 4; pass++) *(LOCAL int4 *)(stage + row_of(pass) * PITCH + first_column()) = join(values + 4 * pass);
+    UNROLL for (uint pass = 0; pass < 4; pass++) *(LOCAL int4 *)(stage + row_of(pass) * PITCH + first_column()) = join(values + 4 * pass);
   } else {
-#pragma unroll
-    for (uint i = 0; i < 16; i++) stage[row_of(i / 4) * PITCH + first_column() + i % 4] = i % 4 < count_positions(t, i / 4) ? values[i] : 0;
+    UNROLL for (uint i = 0; i < 16; i++) stage[row_of(i / 4) * PITCH + first_column() + i % 4] = i % 4 < count_positions(t, i / 4) ? values[i] : 0;
   }
   SYNCHRONIZE();
 }
 
 // Read 16 adjacent values of a row of the stage or, if it `is_transposed`, of a column.
 FUNCTION void read_quarter(LOCAL const int *stage, bool is_transposed, uint line, uint quarter, int *values) {
-#pragma unroll
-  for (uint i = 0; i < 16; i++) {
+  UNROLL for (uint i = 0; i < 16; i++) {
     if (is_transposed) values[i] = stage[(quarter * 16 + i) * PITCH + line];
     else if (i % 4 == 0) spread(*(LOCAL const int4 *)(stage + line * PITCH + quarter * 16 + i), values + i);
   }
@@ -94,17 +90,13 @@ FUNCTION void pack_tile(LOCAL int *stage, bool is_transposed, Line line, uint ba
   int values[16], peak = MIN_PEAK_BITS;
   read_quarter(stage, is_transposed, THREAD % 64, quarter, values);
   // The bits of magnitudes are ordered like their values, with infinity and NaN on top.
-#pragma unroll
-  for (uint i = 0; i < 16; i++) peak = max(peak, values[i] & 0x7FFFFFFF);
+  UNROLL for (uint i = 0; i < 16; i++) peak = max(peak, values[i] & 0x7FFFFFFF);
   peaks[THREAD] = peak;
   SYNCHRONIZE();
-#pragma unroll
-  for (uint i = 0; i < 4; i++) peak = max(peak, peaks[i * 64 + THREAD % 64]);
-  SYNCHRONIZE();
+  UNROLL for (uint i = 0; i < 4; i++) peak = max(peak, peaks[i * 64 + THREAD % 64]);
 
   int gain = gain_of(peak), high[4], low[4];
-#pragma unroll
-  for (uint i = 0; i < 4; i++) {
+  UNROLL for (uint i = 0; i < 4; i++) {
     uint first = quantize_pair(values[4 * i], values[4 * i + 2], gain), second = quantize_pair(values[4 * i + 1], values[4 * i + 3], gain);
     high[i] = (first >> 8 & 0x00FF00FF) | (second & 0xFF00FF00);
     low[i] = (first & 0x00FF00FF) | (second << 8 & 0xFF00FF00);
@@ -126,7 +118,7 @@ FUNCTION void pack_tile(LOCAL int *stage, bool is_transposed, Line line, uint ba
       uint length = line.depth - 64 * line.block;                                    \
       int total, terms[16];                                                          \
       if (length >= 64) {                                                            \
-        _Pragma("unroll") for (uint i = 0; i < 64; i++) {                            \
+        UNROLL for (uint i = 0; i < 64; i++) {                                       \
           if (i % 16 == 0) read_quarter(stage, is_transposed, THREAD, i / 16, terms); \
           total = i ? combine(total, terms[i % 16]) : terms[0];                      \
         }                                                                            \
@@ -152,25 +144,21 @@ FUNCTION void multiply_tile(LOCAL int *stage, Tile t, GLOBAL const int *left, GL
     uint left_first = (t.batch * blocks + block) * left_rows, right_first = (t.batch * blocks + block) * right_rows;
     uint upper = left_first + min(t.top + row, left_rows - 8), lower = left_first + min(t.top + row + 8, left_rows - 8);
     int row_scales[2] = {left_scales[upper + lane / 4], left_scales[lower + lane / 4]};
-#pragma unroll
-    for (uint j = 0; j < 4; j++) {
+    UNROLL for (uint j = 0; j < 4; j++) {
       uint first = right_first + min(t.left + column + 8 * j, right_rows - 8);
       int2 scales = *(GLOBAL const int2 *)(right_scales + first + lane % 4 * 2);
       int dots[4];
       multiply_global_lines(left + (size_t)upper * LINE_WORDS, left + (size_t)lower * LINE_WORDS, right + (size_t)first * LINE_WORDS, depth - 64 * block, dots);
-#pragma unroll
-      for (uint i = 0; i < 4; i++) totals[4 * j + i] = add_term(totals[4 * j + i], dots[i], row_scales[i / 2], i % 2 ? scales.y : scales.x);
+      UNROLL for (uint i = 0; i < 4; i++) totals[4 * j + i] = add_term(totals[4 * j + i], dots[i], row_scales[i / 2], i % 2 ? scales.y : scales.x);
     }
   }
   SYNCHRONIZE();
-#pragma unroll
-  for (uint i = 0; i < 16; i += 2) {
+  UNROLL for (uint i = 0; i < 16; i += 2) {
     LOCAL int *pair = stage + (row + i % 4 * 4 + lane / 4) * PITCH + column + i / 4 * 8 + lane % 4 * 2;
     *(LOCAL int2 *)pair = INT2(as_int(totals[i]), as_int(totals[i + 1]));
   }
   SYNCHRONIZE();
-#pragma unroll
-  for (uint pass = 0; pass < 4; pass++) spread(*(LOCAL const int4 *)(stage + row_of(pass) * PITCH + first_column()), values + 4 * pass);
+  UNROLL for (uint pass = 0; pass < 4; pass++) spread(*(LOCAL const int4 *)(stage + row_of(pass) * PITCH + first_column()), values + 4 * pass);
 }
 
 // A deep product, and the part of it that this group computes.
@@ -206,8 +194,7 @@ FUNCTION Product product_at(GLOBAL const int *left, GLOBAL const int *right, GLO
 // Write a warp's 16 x 8 results, whose corner is at `row` and `column` of the tile.
 FUNCTION void write_results(Product p, uint row, uint column, const float *totals) {
   row += THREAD % 32 / 4, column += THREAD % 4 * 2;
-#pragma unroll
-  for (uint i = 0; i < 4; i += 2) {
+  UNROLL for (uint i = 0; i < 4; i += 2) {
     GLOBAL int *target = p.result + (row + 4 * i) * p.row_stride + column;
     if (row + 4 * i >= p.rows || column >= p.columns) continue;
     if (p.is_even) {
@@ -222,8 +209,7 @@ FUNCTION void write_results(Product p, uint row, uint column, const float *total
 // Begin to copy up to `most` lines of one block to shared memory, of which `count` exist, and their scales.
 FUNCTION void fetch_lines(LOCAL int *lines, LOCAL int *scales, GLOBAL const int *source, GLOBAL const int *source_scales,
                           uint count, uint most, uint threads) {
-#pragma unroll
-  for (uint first = 0; first < most * LINE_WORDS; first += 4 * threads) {
+  UNROLL for (uint first = 0; first < most * LINE_WORDS; first += 4 * threads) {
     uint word = first + 4 * THREAD;
     if (word < padded(count) * LINE_WORDS) begin_copy(lines + word, source + word);
   }

@@ -14,6 +14,7 @@ typedef long long int64;  // `long` has 32 bits on Windows
 #define THREAD threadIdx.x
 #define GROUP blockIdx.x
 #define SYNCHRONIZE() __syncthreads()
+#define UNROLL _Pragma("unroll")
 #define INT2 make_int2
 #define INT4 make_int4
 #define mul_hi __umulhi

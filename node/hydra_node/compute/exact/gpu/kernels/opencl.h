@@ -4,7 +4,8 @@
 
 typedef long int64;
 
-#define FUNCTION static inline
+// PoCL 3 crashes on a function with a barrier that is called twice, unless that is inlined early.
+#define FUNCTION static inline __attribute__((always_inline))
 // `resident` is the number of groups that should fit one of the GPU's processors at a time.
 #define KERNEL(threads, resident) kernel __attribute__((reqd_work_group_size(threads, 1, 1)))
 #define GLOBAL global
@@ -16,6 +17,8 @@ typedef long int64;
 #define THREAD ((uint)get_local_id(0))
 #define GROUP ((uint)get_group_id(0))
 #define SYNCHRONIZE() barrier(CLK_LOCAL_MEM_FENCE)
+// A GPU's compiler unrolls short loops anyway, and a CPU's takes several times as long if it is told to.
+#define UNROLL
 #define INT2(x, y) ((int2)(x, y))
 #define INT4(x, y, z, w) ((int4)(x, y, z, w))
 

@@ -30,26 +30,21 @@ for (uint turn = 0; turn < p.blocks + SLOTS - 1; turn++) {
     emptied = emptied + 1 == SLOTS ? 0 : emptied + 1;
     Left lefts[TALL];
     int row_scales[TALL][2];
-#pragma unroll
-    for (uint i = 0; i < TALL; i++) {
+    UNROLL for (uint i = 0; i < TALL; i++) {
       lefts[i] = load_left(slot + (row + 16 * i) * LINE_WORDS);
       row_scales[i][0] = slot[SCALES + row + 16 * i + lane / 4];
       row_scales[i][1] = slot[SCALES + row + 16 * i + lane / 4 + 8];
     }
-#pragma unroll
-    for (uint j = 0; j < WIDE; j++) {
+    UNROLL for (uint j = 0; j < WIDE; j++) {
       Right right = load_right(slot + (HEIGHT + column + 8 * j) * LINE_WORDS);
       int2 scales = *(LOCAL const int2 *)(slot + SCALES + HEIGHT + column + 8 * j + lane % 4 * 2);
-#pragma unroll
-      for (uint i = 0; i < TALL; i++) {
+      UNROLL for (uint i = 0; i < TALL; i++) {
         int dots[4];
         multiply_lines(lefts[i], right, dots);
-#pragma unroll
-        for (uint k = 0; k < 4; k++) totals[i][j][k] = add_term(totals[i][j][k], dots[k], row_scales[i][k / 2], k % 2 ? scales.y : scales.x);
+        UNROLL for (uint k = 0; k < 4; k++) totals[i][j][k] = add_term(totals[i][j][k], dots[k], row_scales[i][k / 2], k % 2 ? scales.y : scales.x);
       }
     }
   }
 }
 
-#pragma unroll
-for (uint i = 0; i < TALL * WIDE; i++) write_results(p, row + i / WIDE * 16, column + i % WIDE * 8, totals[i / WIDE][i % WIDE]);
+UNROLL for (uint i = 0; i < TALL * WIDE; i++) write_results(p, row + i / WIDE * 16, column + i % WIDE * 8, totals[i / WIDE][i % WIDE]);
