@@ -182,7 +182,6 @@ def test_the_sweep_finds_a_function_that_is_wrong_for_one_number(monkeypatch, re
     planted = definitions.replace(start, f"{start} if (x0 == {number}) return 1;")
     monkeypatch.setattr(source.expressions, "definitions", lambda: planted)
     with pytest.raises(WrongResultError, match="for some numbers"):
-        monkeypatch.setattr(self_test, "check", lambda _name: None)
         checks.check_card.__wrapped__(DEVICE)
 
 
@@ -238,8 +237,8 @@ def test_a_missing_device_is_replaced_by_the_cpu(caplog):
     assert "there is no device opencl:99" in caplog.text
 
 
-def test_a_trainer_does_not_start_with_a_device_that_does_not_exist():
-    client = mock.Mock(spec=Client, session=None)
+def test_a_trainer_does_not_start_with_a_device_that_does_not_exist(tmp_path):
+    client = mock.Mock(spec=Client, session=None, config=mock.Mock(home=tmp_path))
     with pytest.raises(DeviceError, match="there is no device opencl:99"):
         Client.train(client, stake="100", device="opencl:99")
 

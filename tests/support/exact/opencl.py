@@ -1,4 +1,4 @@
-"""OpenCL for tests. As a program, it runs the self-test, each kernel for products and some random graphs on the first device:
+"""OpenCL for tests. As a program, it runs the self-test, all products and some random graphs on the first device:
 
 python -m tests.support.exact.opencl [SEED...]
 """

@@ -5,7 +5,6 @@ costs stake, so a card is used only after it has passed its tests, and `guard` w
 """
 
 import functools
-import importlib
 import logging
 import time
 from collections.abc import Callable, Mapping
@@ -17,7 +16,7 @@ from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
 from hydra_node.compute.exact.execution import CPU, REFERENCE, DeviceError, Executor, GraphRun, zero_totals
 from hydra_node.compute.exact.gpu import cards
-from hydra_node.compute.exact.guard import CardFault, GuardedExecutor
+from hydra_node.compute.exact.guard import CardFault, GuardedExecutor, wrong_result
 from hydra_node.compute.exact.weights import Frozen
 from hydra_node.system import extras
 from hydra_node.system.sandbox import device_names
@@ -217,4 +216,10 @@ def _test(name: str) -> CardFault | None:
 
 
 def _check_card(name: str) -> None:
-    importlib.import_module("hydra_node.compute.exact.gpu.checks").check_card(name)
+    from hydra_node.compute.exact.gpu import checks  # it imports Numba, which is slow
+
+    try:
+        self_test.check(name)
+    except self_test.SelfTestError as error:
+        raise wrong_result(error.what) from error
+    checks.check_card(name)

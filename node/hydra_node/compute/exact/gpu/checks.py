@@ -1,14 +1,14 @@
 """Test a GPU before any stake depends on it, with next to no work for the CPU.
 
-The test vectors cover every operator. The functions of one operand are then computed for all 2^32 floats, and compared
-with a digest from a CPU. Last, each kernel for products gets the operands that are worst for exactness.
+These tests follow the vectors of `self_test`. The functions of one operand are computed for all 2^32 floats, and
+compared with a digest from a CPU. Each kernel for products then gets the operands that are worst for exactness.
 """
 
 import functools
 
 import numpy as np
+from blake3 import blake3
 
-from hydra_node.compute.exact import self_test
 from hydra_node.compute.exact.constants import LEVELS
 from hydra_node.compute.exact.execution import WrongResultError
 from hydra_node.compute.exact.fused.instructions import CANONICALIZE, OPCODES
@@ -41,12 +41,8 @@ def check_card(name: str) -> None:
         WrongResultError: A result differs from that of a CPU.
         DeviceError: The device is missing or has failed.
     """
-    try:
-        self_test.check(name)
-    except self_test.SelfTestError as error:
-        raise WrongResultError(error.what, remedy=REMEDY) from error
     rounds = max(SWEEP_DIGESTS) if cards.find(name).is_gpu else min(SWEEP_DIGESTS)
-    if self_test.digest(_sweep(name, rounds)) != SWEEP_DIGESTS[rounds]:
+    if blake3(_sweep(name, rounds).tobytes()).hexdigest() != SWEEP_DIGESTS[rounds]:
         raise WrongResultError("it computes a function such as exp wrongly for some numbers", remedy=REMEDY)
     compiler = compiler_for(name)
     compiler.prepare(products.kernels_for(compiler.runtime.target))
@@ -70,6 +66,7 @@ def sweep_round() -> tuple[ir.Fusion, dict[ir.Buffer, Array]]:
     value, checksum = (add(ir.Load(buffer, every, DType.INT)) for buffer in (numbers, checksums))
     levels = add(ir.Constant(int(np.float32(LEVELS).view(np.int32))))
     unary = [(operator, types) for operator, each in ELEMENTWISE.items() for types in each if len(types) == 1]
+    cases: list[tuple[Operator, tuple[DType, ...], tuple[int, ...]]]
     cases = [(operator, types, (value,)) for operator, types in unary if operator is not Operator.COPY]
     cases += [
         (Operator.DIVIDE, (DType.FLOAT,) * 2, pair) for pair in ((levels, value), (value, levels))

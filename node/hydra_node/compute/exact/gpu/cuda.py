@@ -203,7 +203,8 @@ class _Stream(WorkQueue):
         self._call(driver.cuLaunchKernel, call.function, *shape, self._stream, parameters.ctypes.data, 0)
 
     def record(self, calls: Sequence[BoundCall], dependencies: Sequence[Sequence[int]]) -> Callable[[], None]:
-        graph, nodes = self._call(driver.cuGraphCreate, 0), []  # type: ignore[var-annotated]
+        graph = self._call(driver.cuGraphCreate, 0)
+        nodes: list[Any] = []
         try:
             for call, earlier in zip(calls, dependencies, strict=True):
                 node, parameters = driver.CUDA_KERNEL_NODE_PARAMS(), _parameters(call)
@@ -237,7 +238,7 @@ def _pointer(address: DeviceAddress) -> int:
 
 
 def _parameters(call: BoundCall) -> Array:
-    """Return a call's parameters as the driver takes them: an array of their addresses, followed here by their values."""
+    """Return the addresses of a call's parameters, which the driver takes, followed by their values."""
     count = len(call.addresses) + 1  # all numbers are one structure
     words = np.zeros(2 * count + len(call.numbers) // 2, np.uint64)
     words[:count] = words.ctypes.data + 8 * np.arange(count, 2 * count, dtype=np.uint64)

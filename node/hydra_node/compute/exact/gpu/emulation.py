@@ -44,7 +44,7 @@ def emulate(launch: ir.Launch, contents: Contents) -> None:
 def pack(matrix: Array) -> Array:
     """Return the words of a float32 matrix (batch, rows, depth) in packed form. Its lines of padding are all zeros."""
     batch, rows, depth = matrix.shape
-    lines = np.zeros((batch, ir.padded_rows(rows), ceil_div(depth, BLOCK) * BLOCK), np.float32)
+    lines: Array = np.zeros((batch, ir.padded_rows(rows), ceil_div(depth, BLOCK) * BLOCK), np.float32)
     lines[:, :rows, :depth] = matrix
     lines = lines.reshape(batch, ir.padded_rows(rows), -1, BLOCK).swapaxes(1, 2)
     with np.errstate(all="ignore"):
@@ -94,9 +94,13 @@ def _evaluate(step: ir.Step, fusion: ir.Fusion, values: Sequence[Array], content
         case ir.Dot():
             assert fusion.tiling is not None
             return _multiply(step, fusion.tiling, contents)
+    return _load(step, fusion.size, values, contents)
+
+
+def _load(step: ir.Load | ir.FoldedLoad | ir.Lookup, size: int, values: Sequence[Array], contents: Contents) -> Array:
     load = ir.load_of(step)
     assert load is not None
-    elements = _elements(load.access, fusion.size)
+    elements = _elements(load.access, size)
     if isinstance(step, ir.FoldedLoad):
         return _fold(step.opcode, [_read(load, elements + n * step.stride, contents) for n in range(step.count)])
     if isinstance(step, ir.Lookup):

@@ -134,7 +134,9 @@ class GpuExecutor(Executor):
     def _schedule(self, graph: Graph) -> _Schedule:
         if graph not in self._schedules:
             plan = planner.plan(graph, encodings_of(self._frozen))
-            examples = {self._addition(dtype, ALIGNMENT).kernel: _addition(dtype, ALIGNMENT) for dtype in DType}
+            examples: dict[Kernel, ir.Launch] = {
+                self._addition(dtype, ALIGNMENT).kernel: _addition(dtype, ALIGNMENT) for dtype in DType
+            }
             calls: list[KernelCall] = []
             dependencies: list[list[int]] = []
             last_calls: list[int] = []  # of each launch
@@ -224,7 +226,7 @@ def _identity(array: Array) -> _Identity:
 
 
 def _place_totals(run: GraphRun, placement: Placement, places: dict[_Identity, tuple[int, Array]]) -> Iterator[_Span]:
-    """Yield what to add after a run. `places` has each total with its offset on the GPU, and gets those that are new."""
+    """Yield what to add after a run. `places` has each total with its offset on the GPU, and gets new ones."""
     for buffer in placement.outputs:
         total = run.totals[buffer.name]
         identity = _identity(total)

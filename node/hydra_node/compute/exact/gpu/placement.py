@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from hydra_node.compute.exact.fused.instructions import ceil_div
 from hydra_node.compute.exact.fused.planner import Arena
-from hydra_node.compute.exact.gpu.launches import Buffer, Launch, BufferOrigin, read_by, written_by
+from hydra_node.compute.exact.gpu.launches import Buffer, BufferOrigin, Launch, read_by, written_by
 
 ALIGNMENT = 128
 """The bytes of a GPU's cache line, at a multiple of which each buffer begins."""
@@ -124,7 +124,7 @@ class _Strands:
         for earlier in sorted({*needed, self._ends[strand]} - {-1}, reverse=True):
             if clock[self._strand_of[earlier]] < earlier:
                 dependencies.append(earlier)
-                clock = list(map(max, clock, self._clocks[earlier]))
+                clock = [max(pair) for pair in zip(clock, self._clocks[earlier], strict=True)]
         clock[strand] = self._ends[strand] = number
         self._clocks.append(clock)
         self._strand_of.append(strand)

@@ -22,7 +22,7 @@ from hydra_node.compute.exact.fused.instructions import OPCODES, ceil_div
 from hydra_node.compute.exact.gpu import launches as ir
 from hydra_node.compute.exact.gpu.access import Access
 from hydra_node.compute.exact.gpu.drafts import Demand, FusionDraft
-from hydra_node.compute.exact.gpu.launches import Buffer, Launch, BufferOrigin
+from hydra_node.compute.exact.gpu.launches import Buffer, BufferOrigin, Launch
 from hydra_node.compute.exact.gpu.placement import Placement, place
 from hydra_node.compute.exact.graph import ELEMENTWISE, Graph, Node, Operator, View, contiguous_strides
 from hydra_node.compute.exact.weights import Encoding
@@ -165,11 +165,15 @@ class _Planner:
                 self._materialize(node.operands[0].node)
                 self._materialize(index)
             case _ if index not in self._computed:
-                recipe = self._recipe(index)
-                is_large = len(recipe.nodes) >= _MAX_LAZY_NODES or recipe.tensors >= _MAX_LAZY_TENSORS
-                uses = [*self._readers[index], *(demand.due for demand in self._demands[index])]
-                if uses and (is_large or (recipe.tensors > 1 and min(uses) > index + _NEAR)):
-                    self._materialize(index)
+                self._limit_laziness(index)
+
+    def _limit_laziness(self, index: int) -> None:
+        """Store an elementwise node now if its kernel would grow too long, or its operands stay in memory too long."""
+        recipe = self._recipe(index)
+        is_large = len(recipe.nodes) >= _MAX_LAZY_NODES or recipe.tensors >= _MAX_LAZY_TENSORS
+        uses = [*self._readers[index], *(demand.due for demand in self._demands[index])]
+        if uses and (is_large or (recipe.tensors > 1 and min(uses) > index + _NEAR)):
+            self._materialize(index)
 
     def _packed(self, matrix: View) -> Buffer:
         # A frozen weight is packed for each product, since its packed forms would take twice its own memory.
@@ -394,7 +398,7 @@ def _is_shallow(node: Node) -> bool:
 
 
 def _is_transposed(matrix: View) -> bool:
-    """Return whether walking down the columns of a matrix (batch, rows, depth) reads its memory more nearly in order."""
+    """Return whether walking down the columns of a matrix (batch, rows, depth) follows its memory more closely."""
     _, row_stride, stride = matrix.strides
     return matrix.shape[1] > 1 and 0 < row_stride < stride
 

@@ -6,6 +6,7 @@ Each step is an array `v<number>` with an element for each pass and lane, which 
 """
 
 import enum
+from collections.abc import Sequence
 
 from hydra_node.compute.exact.constants import BLOCK
 from hydra_node.compute.exact.fused.instructions import OPCODES, ceil_div
@@ -86,21 +87,27 @@ class _FusionRenderer:
                 operands = f"{text.buffer(step.left)}, {text.buffer(step.right)}, {text.number(step.depth)}"
                 self._lines.append(f"multiply_tile(stage, t, {operands}, v{number});")
 
+        self._compute_and_store(late)
+        self._pack_and_reduce()
+        return text.call(groups, threads=THREADS, resident=2, shared_bytes=_STAGE_BYTES if fusion.tiling else 0)
+
+    def _compute_and_store(self, loads: Sequence[tuple[str, ir.Load]]) -> None:
         self._begin_pass()
-        for values, load in late:
+        for values, load in loads:
             self._load(values, load)
         self._begin_lane()
-        for number, step in enumerate(fusion.steps):
+        for number, step in enumerate(self._fusion.steps):
             if not isinstance(step, ir.Load | ir.Dot):
                 self._compute(f"v{number}[k]", step)
         self._lines.append("}")
-        for sink in fusion.sinks:
+        for sink in self._fusion.sinks:
             if isinstance(sink, ir.Store):
                 self._store(sink)
         self._lines.append("}")
 
-        staged, is_in_use = None, any(isinstance(step, ir.Dot) for step in fusion.steps)
-        for sink in sorted(fusion.sinks, key=lambda each: each.step):
+    def _pack_and_reduce(self) -> None:
+        staged, is_in_use = None, any(isinstance(step, ir.Dot) for step in self._fusion.steps)
+        for sink in sorted(self._fusion.sinks, key=lambda each: each.step):
             if not isinstance(sink, ir.Store):
                 if is_in_use:
                     self._lines.append("SYNCHRONIZE();")
@@ -108,7 +115,6 @@ class _FusionRenderer:
                     self._lines.append(f"stage_values(stage, t, v{sink.step});")
                 staged, is_in_use = sink.step, True
                 self._drain(sink)
-        return text.call(groups, threads=THREADS, resident=2, shared_bytes=_STAGE_BYTES if fusion.tiling else 0)
 
     def _find_tile(self, tiling: ir.Tiling) -> int:
         text, down, across = self._text, ceil_div(tiling.rows, BLOCK), ceil_div(tiling.columns, BLOCK)
