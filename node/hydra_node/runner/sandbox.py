@@ -76,6 +76,7 @@ GPU_RESERVE_SECONDS = 60.0  # time passes also while other programs have the car
 _CHAIN_SECONDS = 6.0  # the executor's limit on compiling a graph's elementwise chains, and the chain that exceeds it
 _SECONDS_PER_RUN = 5e-3  # of Python around a graph, and in addition for each of its weights:
 _SECONDS_PER_TENSOR = 1e-4
+_CARD_COPIES = 2  # a card runs several small micro-batches side by side, each with its own working memory
 _SECONDS_PER_GPU_RUN = 0.25  # for its launches
 _SLOWEST_COPYING = 10**8  # bytes of trained weights or their gradient per second, to or from a GPU
 _SECONDS_PER_SAMPLE = 0.1  # each may lie in another shard
@@ -582,6 +583,8 @@ def _limits(
         limits = limits._replace(memory=limits.memory + DRIVER_BYTES)
     if budget is None:
         return limits  # the owner's limit may be too low for any job, which `check_memory` will say
+    if budget.is_on_gpu:
+        limits = limits._replace(card_memory=DRIVER_BYTES + _CARD_COPIES * budget.memory)
     memory = limits.memory + budget.memory
     if job.worker.memory_limit is not None:
         # The dataset's cache is not counted, and must not make an honest job that barely fits look like a runaway.

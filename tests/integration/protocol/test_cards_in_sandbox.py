@@ -1,9 +1,12 @@
 """Whatever a GPU does inside a sandbox, the trainer signs the CPU's bits, and the job is not blamed."""
 
+import os
 import sys
 import time
 from functools import partial
+from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from hydra_node.compute.engine.workload import TrainingWorkload, WorkerOptions
@@ -11,6 +14,8 @@ from hydra_node.compute.exact import devices
 from hydra_node.gateway.protocol import result_digest
 from hydra_node.runner import sandbox as limits
 from hydra_node.runner.sandbox import CacheGrant, JobSandbox, TooSlowWithoutGpuError
+from hydra_node.system import extras
+from hydra_node.system.sandbox import card_memory
 from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
 from hydra_node.system.sandbox.process import CallLimits, SandboxFailedError, call_once
 from hydra_validator.audit import sandboxed as audit
@@ -77,6 +82,16 @@ def test_auto_takes_the_cards_that_work_and_only_for_a_large_job(job, install, m
         assert has_cpu_bits(job, model) and model.device == "cuda:0"
 
 
+def test_a_card_that_the_real_driver_cannot_find_leaves_the_job_to_the_cpu(job, caplog):
+    if not extras.installed(extras.Extra.GPU):
+        pytest.skip("CUDA needs the extra gpu")
+    with JobSandbox() as sandbox:
+        model, _ = sandbox.open(job.ipfs, job.job.spec, WorkerOptions(device="cuda:99"))
+        assert has_cpu_bits(job, model) and model.device == "cpu"
+    (line,) = caplog.messages
+    assert line.startswith("not using the GPU cuda:99: ")
+
+
 def test_the_cpu_confirms_a_result_and_the_card_goes_on(job, install):
     install(FakeCard("always wrong"))
     with JobSandbox() as sandbox:
@@ -98,6 +113,27 @@ def test_a_wait_for_the_card_counts_although_it_takes_no_cpu_time(job, install, 
         assert has_cpu_bits(job, model) and model.device == "cpu"
     (line,) = lines_about_cards(caplog)
     assert "busy, or too slow" in line
+
+
+@pytest.mark.slow
+def test_the_driver_tells_how_much_of_the_card_a_sandbox_holds(job, install, monkeypatch, caplog):
+    install(FakeCard("endless wait"))
+    nvml = SimpleNamespace(
+        NVMLError=OSError,
+        nvmlDeviceGetCount=lambda: 1,
+        nvmlDeviceGetHandleByIndex=int,
+        nvmlDeviceGetComputeRunningProcesses=lambda _: [
+            SimpleNamespace(pid=1, usedGpuMemory=None),
+            *(SimpleNamespace(pid=each.pid, usedGpuMemory=8 * 10**9) for each in psutil.Process().children()),
+        ],
+    )
+    monkeypatch.setattr(card_memory, "_library", lambda: nvml)
+    assert card_memory.held_by(1) == card_memory.held_by(os.getpid()) == 0
+    with JobSandbox() as sandbox:
+        model, _ = sandbox.open(job.ipfs, job.job.spec, ON_CARD)
+        assert has_cpu_bits(job, model) and model.device == "cpu"
+    (line,) = lines_about_cards(caplog)
+    assert "MB of the GPU's memory" in line
 
 
 @pytest.mark.slow

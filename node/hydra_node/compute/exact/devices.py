@@ -131,11 +131,6 @@ def resolve(requested: str, on_fault: Callable[[CardFault], None] = report_fault
     return ",".join(usable) or CPU
 
 
-def describe_opencl_devices() -> dict[str, str]:
-    """Return the model, driver and memory of each OpenCL device, by name. Raises DeviceError without a library."""
-    return {card.name: card.description for card in cards.cards_of("opencl")}
-
-
 def fault_of(name: str) -> str:
     """Return why this process cannot use a card such as "cuda:0", or "" if the card passes its tests."""
     fault = _test(name)

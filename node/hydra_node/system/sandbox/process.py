@@ -31,7 +31,7 @@ import psutil
 from hydra_node.errors import HydraError, printable
 from hydra_node.system.filesystem import private_directory
 from hydra_node.system.processes import KILL, WAKE_SECONDS, spawn
-from hydra_node.system.sandbox import confinement, wire
+from hydra_node.system.sandbox import card_memory, confinement, wire
 from hydra_node.system.sandbox.confinement import EMPTY_GRANT, DeviceAccess, SandboxGrant
 from hydra_node.system.sandbox.kernel_cache import copy_kernels
 from hydra_node.system.sandbox.scratch import Scratch
@@ -44,6 +44,7 @@ MAX_LINE_BYTES = 2000
 MAX_IDLE_CHILDREN = 8
 MAX_IDLE_BYTES = 1 << 30  # of all idle children together
 MAX_IDLE_SECONDS = 60.0
+_CARD_POLL_SECONDS = 1.0  # the driver takes a lock to answer
 _LONGEST_POLL_SECONDS = 1.0  # a longer time between two checks means that the machine has slept
 _LAST_WORDS_SECONDS = 1.0  # where a child is not confined, a process that it has started may keep its output open
 
@@ -78,11 +79,13 @@ class CallLimits(NamedTuple):
         seconds: The most time that the call may take.
         memory: The most resident memory of the sandbox process, in bytes.
         clock: How `seconds` are counted.
+        card_memory: The most bytes that the process may hold on one GPU, where the driver tells. None is no limit.
     """
 
     seconds: float
     memory: int
     clock: TimeBasis = TimeBasis.WALL
+    card_memory: int | None = None
 
 
 class _Setup(NamedTuple):
@@ -122,7 +125,7 @@ class SandboxProcess:
         self._logging = threading.Thread(target=self._log_output, name="sandbox-output", daemon=True)
         self.cpu_time = wire.CpuTime()
         self.awake_seconds = 0.0
-        self._check_at = 0.0
+        self._check_at = self._check_card_at = 0.0
         self._calling = threading.Lock()
 
     @classmethod
@@ -244,6 +247,10 @@ class SandboxProcess:
         # Not a limit on allocations: a decoder might report a failed one as a malformed input.
         if self.memory() > limits.memory:
             return LimitExceededError(f"it took more than {limits.memory / 1e6:,.0f} MB of memory")
+        if limits.card_memory is not None and time.monotonic() >= self._check_card_at:
+            self._check_card_at = time.monotonic() + _CARD_POLL_SECONDS
+            if card_memory.held_by(self.process.pid) > limits.card_memory:
+                return LimitExceededError(f"it took more than {limits.card_memory / 1e6:,.0f} MB of the GPU's memory")
         if stuck_seconds > STUCK_SECONDS:
             return SandboxFailedError(f"its process did nothing for {STUCK_SECONDS:,.0f} s")
         return None
