@@ -86,7 +86,7 @@ def missing_libraries(roots: Iterable[Requirement]) -> set[str]:
             seen.add((name, extra))
             needs = map(Requirement, metadata.requires(name) or [])
             pending += [need for need in needs if not need.marker or need.marker.evaluate(_TARGET | {"extra": extra})]
-    return {name for name, _ in seen} - {"hydra-node"}
+    return {str(name) for name, _ in seen} - {"hydra-node"}
 
 
 def _wheel(name: str, cache: Path) -> Path:

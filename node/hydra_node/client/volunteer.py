@@ -15,7 +15,6 @@ from hydra_node.daemon.activity import Activity, Earning, TrainerState, earnings
 from hydra_node.daemon.enrollment import Enrollment, lasting_password_file
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy
-from hydra_node.roles.participant import graphics_cards
 from hydra_node.session import config
 from hydra_node.session.config import LimitSource
 from hydra_node.session.limits import Limits
@@ -238,6 +237,8 @@ class Volunteer:
         )
 
     def _describe_cards(self, trainers: list[Activity]) -> list[str]:
+        from hydra_node.roles.participant import graphics_cards
+
         running = [each for each in trainers if each.state is not TrainerState.STOPPED]
         if running or not graphics_cards.nvidia_models():
             return list(dict.fromkeys(line for each in running for line in each.cards))

@@ -76,7 +76,7 @@ class Limits(Options):
     busy_limit: Annotated[float, Meta(gt=0, le=1), NO_FLAG] = 1.0
     """Pause while other programs use over this fraction of the CPU. Default: 1 (never), and for a volunteer 0.25.
 
-    Below 1, a shortage of memory also pauses the trainer.
+    The same fraction applies to each NVIDIA card. Below 1, a shortage of memory also pauses the trainer.
     """
     priority: Annotated[Priority, NO_FLAG] = Priority.LOW
     """A trainer's CPU and disk priority from its next start: low or normal."""

@@ -170,11 +170,13 @@ def _check_card(card: cards.Card, limits: Limits) -> str:
         return graphics_cards.CardReport(card.name, card.description, fault).describe()
     (report,) = graphics_cards.survey_blocking(card.name)
     objection = graphics_cards.exclusion(card.name, limits.device)
+    if objection and not card.is_gpu:
+        objection = "this driver computes on the CPU"
     if not objection and load and load.share(is_hydra_on_it=False) > limits.busy_limit:
         objection = graphics_cards.busy_reason(limits.busy_limit)
     remarks = [report.describe(objection)]
     if not report.fault:
-        if load is None or any(user is CardUser.UNKNOWN for user, _ in load.uses):
+        if card.is_gpu and (load is None or any(user is CardUser.UNKNOWN for user, _ in load.uses)):
             remarks.append("its driver does not tell which programs use it, so pause a volunteer before a game")
         remarks.append(confinement.confinement_warning(DeviceAccess.of(card.name)))
     return "; ".join(filter(None, remarks))

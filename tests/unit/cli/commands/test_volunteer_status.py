@@ -20,3 +20,13 @@ def test_the_status_begins_with_a_lost_connection(tmp_path: Path, monkeypatch: p
         status = run_in(tmp_path, "volunteer", "status")
     assert status.returncode == 0 and status.stdout.startswith("no connection to the network: "), status.stderr
     assert detail not in status.stdout
+
+
+@pytest.mark.slow
+def test_the_status_names_the_cards_of_a_running_trainer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HYDRA_RPC", "http://127.0.0.1:1")
+    folder = tmp_path / "nodes" / "me"
+    with register(folder, Rank.EXCLUSIVE) as trainer:
+        publish(tmp_path, Activity(wallet="me", pid=trainer.record.pid, folder=str(folder), cards=("cuda:0: RTX",)))
+        status = run_in(tmp_path, "volunteer", "status")
+    assert "GPU: cuda:0: RTX" in status.stdout.splitlines(), status.stderr
