@@ -100,6 +100,7 @@ nav:
       - explanation/speech.md
       - explanation/training.md
       - explanation/exact.md
+      - explanation/gpus.md
       - explanation/allreduce.md
       - explanation/batching.md
       - explanation/p2p.md

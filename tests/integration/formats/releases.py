@@ -12,7 +12,7 @@ from pathlib import Path
 from hydra_node.system.processes import python_command
 from tests.support.paths import ROOT
 
-COMMITS = {"0.5.0": "0a3eb333", "0.6.0": "055983ea", "0.7.0": ""}
+COMMITS = {"0.5.0": "0a3eb333", "0.6.0": "055983ea", "0.7.0": "def6bbcd7"}
 """A commit cannot name itself, so the present sources stand in for the newest release until a later change names it."""
 
 
