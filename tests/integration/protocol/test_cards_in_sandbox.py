@@ -13,10 +13,12 @@ from hydra_node.compute.engine.workload import TrainingWorkload, WorkerOptions
 from hydra_node.compute.exact import devices
 from hydra_node.gateway.protocol import result_digest
 from hydra_node.runner import sandbox as limits
+from hydra_node.runner.local_training import run_stoppable, train_alone
 from hydra_node.runner.sandbox import CacheGrant, JobSandbox, TooSlowWithoutGpuError
 from hydra_node.system import extras
 from hydra_node.system.sandbox import card_memory
 from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
+from hydra_node.system.sandbox.device_names import own_device
 from hydra_node.system.sandbox.process import CallLimits, SandboxFailedError, call_once
 from hydra_validator.audit import sandboxed as audit
 from tests.support.exact import fake_cards
@@ -155,6 +157,21 @@ def test_a_cpu_that_cannot_keep_up_does_not_begin(job, install):
         model, _ = sandbox.open(job.ipfs, job.job.spec, ON_CARD)
         with pytest.raises(TooSlowWithoutGpuError, match="without its GPU"):
             model.gradient(BATCH)
+
+
+async def test_a_local_job_follows_the_setting_and_ends_with_the_same_bits(job, monkeypatch, tmp_path):
+    card = FakeCard()
+    fake_cards.install(monkeypatch.setattr, card)
+
+    async def train(device):
+        own_device.set(lambda: device)
+        run = partial(
+            train_alone, job.ipfs, job.job.spec, tmp_path / device[:3], 1, print, should_stop=lambda *_: False
+        )
+        return (await run_stoppable(run)).digest(), card.runs
+
+    on_cpu, on_card = await train("cpu"), await train("cuda:0")
+    assert on_card[0] == on_cpu[0] and on_cpu[1] == 0 < on_card[1]
 
 
 async def test_a_validator_whose_driver_crashes_goes_on_with_the_cpu(job, install):
