@@ -80,7 +80,7 @@ def chunked_attention(  # noqa: PLR0917  # the arguments of torch's function
     if enable_gqa:
         key, value = (each.repeat_interleave(query.shape[-3] // each.shape[-3], dim=-3) for each in (key, value))
     operands = [query, key, value] if mask is None else [query, key, value, mask]
-    leading = torch.broadcast_shapes(*(each.shape[:-2] for each in operands))
+    leading = np.broadcast_shapes(*(each.shape[:-2] for each in operands))
     *samples, heads = leading or (1,)
 
     scale = 1 / math.sqrt(query.shape[-1]) if scale is None else scale

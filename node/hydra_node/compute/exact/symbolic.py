@@ -153,7 +153,7 @@ class _Repetition(NamedTuple):
         contents: The values of the tensor and of `source` at that time, which an in-place operator would replace.
     """
 
-    source: Symbolic
+    source: Tensor
     contents: tuple[Value, Value]
 
 
@@ -381,7 +381,7 @@ def _note_repetition(func: Callable[..., Any], operand: Symbolic, result: Symbol
 
     transformers repeats heads in two steps. It expands (..., heads, 1, positions, width), and then merges two axes.
     """
-    source = operand
+    source: Tensor = operand
     if func in _RESHAPES:
         source = _unrepeated(operand)
         is_merged = result.dim() == operand.dim() - 1 and result.shape[:-3] == operand.shape[:-4]
@@ -390,7 +390,7 @@ def _note_repetition(func: Callable[..., Any], operand: Symbolic, result: Symbol
         source = source.squeeze(-3)
     only_heads_differ = (result.shape[:-3], result.shape[-2:]) == (source.shape[:-3], source.shape[-2:])
     if result.dim() == source.dim() >= 3 and only_heads_differ and result.shape[-3] > source.shape[-3]:
-        result.repetition = _Repetition(source, (result.cell.read(), source.cell.read()))
+        result.repetition = _Repetition(source, (_value_of(result), _value_of(source)))
 
 
 def _unrepeated(tensor: Tensor) -> Tensor:
@@ -398,7 +398,7 @@ def _unrepeated(tensor: Tensor) -> Tensor:
     if not isinstance(tensor, Symbolic) or tensor.repetition is None:
         return tensor
     source, contents = tensor.repetition
-    is_unchanged = contents == (tensor.cell.read(), source.cell.read())
+    is_unchanged = contents == (_value_of(tensor), _value_of(source))
     has_own_gradient = tensor.requires_grad != source.requires_grad or tensor._backward_hooks
     return source if is_unchanged and not has_own_gradient else tensor
 
