@@ -24,7 +24,7 @@ SWEEP_SIZE = 1 << 20
 """The number of floats in one round of the sweep."""
 SWEEP_DIGESTS = {
     4: "6def032c918d0cb9ce99bb887b7b074b155af8da781e71301bce23cdb752474a",
-    (1 << 32) // SWEEP_SIZE: "",
+    (1 << 32) // SWEEP_SIZE: "8d0a9fe9b8f066fd81259b8d15ed405ebd07698f1fa6df84e083d81b56117a3c",
 }
 """The digest of the sweep's checksums after so many rounds. `python -m scripts.gpu_sweep` computes them on a CPU."""
 
