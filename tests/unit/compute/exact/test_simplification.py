@@ -175,3 +175,7 @@ def test_cross_entropy_has_the_bits_of_the_log_softmax_and_ignores_a_target_that
     outputs = run_everywhere(graph, {"batch/x": batch["x"].numpy(), "batch/target": batch["target"].int().numpy()})
     assert outputs["losses"].tobytes() == outputs["chosen"].tobytes()
     assert (outputs["losses"] > 0).tolist() == [True, True, False, False]
+
+
+def test_the_log_softmax_of_a_scalar_has_no_row_to_shift():
+    assert count(checked_nodes(lambda values: values + values[0, 0, 0, 0].log_softmax(0)), Operator.LOG) == 1

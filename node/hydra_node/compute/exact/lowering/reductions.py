@@ -166,7 +166,7 @@ def without_shifts(values: Value, axis: int) -> tuple[Value, list[Value]]:
         returned as it is, with no shifts.
     """
     match values.operands_of(Operator.SUBTRACT):
-        case [shifted, last] if not last.view.strides[axis]:
+        case [shifted, last] if values.rank and not last.view.strides[axis]:
             match shifted.operands_of(Operator.SUBTRACT):
                 case [logits, first] if not first.view.strides[axis]:
                     return logits, [first.narrow(axis, 0, 1), last.narrow(axis, 0, 1)]
@@ -179,7 +179,7 @@ def _sum_of_one_hot(values: Value, axis: int) -> Value | None:
     match values.operands_of(Operator.WHERE):
         case [is_target, chosen, other] if other.view == values.builder.constant(0.0).expand(values.shape).view:
             match is_target.operands_of(Operator.EQUAL):
-                case [labels, target] if not (target.view.strides[axis] or chosen.view.strides[axis]):
+                case [labels, target] if values.rank and not (target.view.strides[axis] or chosen.view.strides[axis]):
                     is_range = nodes[labels.view.node].operator is Operator.RANGE and labels.view.offset == 0
                     if is_range and labels.view.strides[axis] == sum(labels.view.strides) == 1:
                         target, chosen = target.narrow(axis, 0, 1), chosen.narrow(axis, 0, 1)
