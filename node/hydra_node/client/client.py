@@ -215,6 +215,9 @@ class Client:
         Args:
             amount: Tokens, "all" of them, an amount of the native coin such as "0.01 ETH", or "all ETH".
             to: The recipient.
+
+        Raises:
+            InvalidOptionError: `to` is the zero address or a contract of the network, where the funds would be lost.
         """
         from hydra_node.roles.participant import account
 

@@ -16,6 +16,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.erc20 import read_permit_domain
 from hydra_node.chain.contracts.generated import Forwarder
 from hydra_node.chain.contracts.plan import create2_address
+from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.chain.wallet.signatures import typed_data
 
@@ -43,7 +44,7 @@ class Forwarding:
     """
 
     def __init__(self, client: ChainClient, factory: str, permit_domain: dict[str, str | int]) -> None:
-        code = bytes.fromhex(load(Forwarder.NAME).bytecode[2:] + client.token.address[2:].rjust(64, "0"))
+        code = _creation_code(client.token.address)
         self.address = create2_address(factory, code)
         self._client = client
         self._creation = ContractCall("creation of Forwarder", factory, encode_call("Factory", "create", (code,)))
@@ -102,3 +103,20 @@ def find_forwarding(client: ChainClient) -> Forwarding | None:
     origin = client.deployment.origin
     domain = read_permit_domain(client.rpc, client.token.address)
     return Forwarding(client, origin.factory, domain) if origin and domain else None
+
+
+def loses_funds_at(deployment: Deployment, address: str) -> bool:
+    """Return whether tokens or ether that are plainly sent to `address` could never be spent again.
+
+    That holds for the zero address and for every contract of the network, including a forwarder that is yet to be made.
+    """
+    if deployment.loses_tokens_at(address):
+        return True
+    if deployment.origin is None:
+        return False
+    forwarder = create2_address(deployment.origin.factory, _creation_code(deployment.address("HydraToken")))
+    return address.lower() == forwarder.lower()
+
+
+def _creation_code(token: str) -> bytes:
+    return bytes.fromhex(load(Forwarder.NAME).bytecode[2:] + token[2:].rjust(64, "0"))

@@ -15,7 +15,7 @@ from functools import cached_property
 from typing import Any
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.contracts.forwarder import MOVE_GAS, Forwarding, TokenMove, find_forwarding
+from hydra_node.chain.contracts.forwarder import MOVE_GAS, Forwarding, TokenMove, find_forwarding, loses_funds_at
 from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.tx.transactions import TransactionRejectedError
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -155,7 +155,7 @@ class PayMover:
         return MoveAttempt(owner, earned, nonce, subnet, gas, self._relayer.now)
 
     def _check(self, move: TokenMove) -> None:
-        if move.recipient == self._forwarding().address or self._client.deployment.loses_tokens_at(move.recipient):
+        if loses_funds_at(self._client.deployment, move.recipient):
             raise RelayRefusedError("tokens at that address would be lost", remedy="enter the address of a wallet")
         if move.recipient == move.owner:
             raise RelayRefusedError("the pay is already at that address", remedy="enter the address of a wallet")

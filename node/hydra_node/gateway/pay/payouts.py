@@ -14,6 +14,7 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Accused, JobEnded
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.forwarder import loses_funds_at
 from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.rewards import claim
 from hydra_node.errors import HydraError
@@ -122,7 +123,7 @@ class Payouts:
 
         def transfer(payment: Payment) -> None:
             recipient = self._ledger.recipient(payment.signer)
-            if self._client.deployment.loses_tokens_at(recipient):  # a visitor may paste the token's address
+            if loses_funds_at(self._client.deployment, recipient):  # a visitor may paste the token's address
                 recipient = payment.signer
             actions.transfer(self._client, recipient, payment.wei, f"browser-pay/{payment.id}")
             self._ledger.mark_sent(payment)

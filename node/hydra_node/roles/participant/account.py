@@ -14,6 +14,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.base import require_sender
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.forwarder import loses_funds_at
 from hydra_node.chain.contracts.lifecycle import advance, display_name
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Role
@@ -186,6 +187,12 @@ def unstake(session: Session, amount: Amount, role: Role) -> int:
 def transfer(session: Session, amount: Amount, to: str) -> None:
     """Send tokens, or ether if `amount` names ETH, to an address or a local wallet, once the user has agreed."""
     receiver = session.address_of(to)
+    if loses_funds_at(session.signer.deployment, receiver):
+        owner = "one of the network's contracts" if int(receiver, 16) else "nobody"
+        raise InvalidOptionError(
+            f"{receiver} is the address of {owner}, so whatever is sent there is lost for good",
+            remedy="send to the address that the recipient sees in: hydra-node balance",
+        )
     symbol = str(amount).upper().strip().removeprefix("ALL ").lstrip("0123456789. ")  # "ETH" for "5 eth" or "all ETH"
     # A token may call itself ETH. All of its amounts are then shown so, and must mean the token here too.
     if symbol == ETHER.symbol != session.signer.currency.symbol.upper():
