@@ -7,6 +7,7 @@ was switched off meanwhile, so every `run` must be safe to repeat.
 import contextlib
 import csv
 import dataclasses
+import filecmp
 import io
 import os
 import runpy
@@ -40,6 +41,8 @@ from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import AUTO_MODEL
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
+from hydra_node.roles.sponsor.jobs.kept_models import model_folder
+from hydra_node.roles.sponsor.jobs.kept_texts import NGRAMS_PATTERN, TEXTS_FILE
 from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system import filesystem
@@ -149,6 +152,13 @@ def uploaded(folder: Path, field: str) -> str:
     return str(entries[0] if len(entries) == 1 else parent)
 
 
+def enclosed_uploads(folder: Path) -> contextlib.AbstractContextManager[None]:
+    """Return a context in which the uploads of the task in `folder` can link to no other file on this computer."""
+    from hydra_node.transcription.sources import enclosed
+
+    return enclosed(folder / FILES)
+
+
 @contextlib.contextmanager
 def erasing_outdated_archive(folder: Path) -> Iterator[None]:
     """Delete a task's upload `archive` if it may hold a recording that the organizer has removed for good."""
@@ -199,7 +209,7 @@ class CreateCampaign(PageAction, tag="collect"):
             consent=self.consent,
             request_id=self.request_id,
         )
-        with erasing_outdated_archive(folder):
+        with erasing_outdated_archive(folder), enclosed_uploads(folder):
             return {"campaign": client.create_campaign(request).number}
 
 
@@ -308,6 +318,26 @@ class ExportModel(_OnOneJob, tag="model"):
     """
 
     has_job_ended: bool = False
+
+    def withdrawal_marks(self, view: ChainView) -> dict[int, str]:
+        # The host replaces this file by a shorter one once it has counted the n-grams without a withdrawn transcript.
+        kept = self._kept_folder(view)
+        return {0: str((kept / TEXTS_FILE).stat().st_size)} if kept else {}
+
+    def has_other_ngrams(self, view: ChainView, folder: Path) -> bool:
+        """Return whether the model that the task in `folder` has prepared has other n-grams than the host's copy."""
+        kept = self._kept_folder(view)
+        return kept is not None and any(
+            not ((kept / each.name).exists() and filecmp.cmp(each, kept / each.name))
+            for each in (folder / OUTPUT).glob(f"*/{NGRAMS_PATTERN}")
+        )
+
+    def _kept_folder(self, view: ChainView) -> Path | None:
+        """Return the folder in which this computer's host keeps the job's model, if that was made with n-grams."""
+        if view.reviews.collections is None:
+            return None
+        kept = model_folder(view.reviews.collections.path.parents[1], self.number)
+        return kept if (kept / TEXTS_FILE).exists() else None
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
         job = client.job(self.number)
@@ -480,7 +510,8 @@ class DraftTranscripts(_OnOneJob, tag="drafts"):
         self._copy_model(folder, filesystem.private_directory(work) / "model")
         request = dataclasses.replace(request_for(uploads, work / "drafts", self.format, (), None), is_download=True)
         try:
-            transcribe(client.session, request, work / "model")
+            with enclosed_uploads(folder):
+                transcribe(client.session, request, work / "model")
         except InvalidDataError:
             if not any(request.out.rglob(f"*{self.format.suffix}")):
                 raise  # otherwise a warning has named each recording that is left out

@@ -39,7 +39,7 @@ from hydra_node.transcription import TranscriptFormat, Utterance
 from hydra_node.transcription.archive import clock, running_model
 from hydra_node.transcription.elan_filling import ElanForm
 from hydra_node.transcription.pieces import RecordingStream, Sound, SoundWindow, cut
-from hydra_node.transcription.sources import RecordingSource, find_sources, read_form
+from hydra_node.transcription.sources import RecordingSource, enclosed, find_sources, read_form
 
 PART_LENGTHS = {"usual_seconds": 6.0, "longest_seconds": 10.0}
 """The lengths to which recordings are cut. A person can keep that much in mind while typing it on a phone."""
@@ -78,7 +78,7 @@ def check_archive(path: Path, tiers: Sequence[str], report: Listener) -> None:
         return
     with temporary_folder() as scratch:
         notes: list[object] = []
-        sources = _find_sources([_unpacked(path, scratch)], tiers, notes.append)
+        sources = _find_sources([_unpacked(path, scratch)], scratch, tiers, notes.append)
         if not sources:
             raise InvalidDataError(f"nothing in {path.name} waits for a text: {notes[0]}")
         _warn_of_texts(sources, tiers, report)
@@ -99,7 +99,7 @@ def add_recordings(
     with temporary_folder() as scratch:
         unpacked = [_unpacked(each, scratch) for each in paths]
         plain = [each for each in unpacked if not _add_table(collection, each, scratch, report)]
-        sources = _find_sources(plain, tiers, report) if plain else []
+        sources = _find_sources(plain, scratch, tiers, report) if plain else []
         if not is_checked:
             _warn_of_texts(sources, tiers, report)
         failures, recordings = [], _Recordings(collection)
@@ -116,9 +116,12 @@ def add_recordings(
     return added
 
 
-def _find_sources(paths: Sequence[Path], tiers: Sequence[str], report: Listener) -> list[RecordingSource]:
+def _find_sources(
+    paths: Sequence[Path], scratch: Path, tiers: Sequence[str], report: Listener
+) -> list[RecordingSource]:
     nowhere = paths[0].absolute() / ".unwritten"
-    return find_sources(paths, nowhere, TranscriptFormat.EAF, tiers, lambda text: report(Note(text)))
+    with enclosed(scratch):  # where archives are unpacked
+        return find_sources(paths, nowhere, TranscriptFormat.EAF, tiers, lambda text: report(Note(text)))
 
 
 def _warn_of_texts(sources: Sequence[RecordingSource], tiers: Sequence[str], report: Listener) -> None:

@@ -3,6 +3,7 @@
 import os
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -17,6 +18,8 @@ from hydra_node.datasets.readers.speech import annotation_files, pairing
 from hydra_node.transcription import TranscriptFormat
 from hydra_node.transcription.elan_filling import ElanForm
 
+_enclosures: list[Path] = []  # for the whole process, since a client does its work in other threads
+
 
 class RecordingSource(NamedTuple):
     """A `recording` to transcribe, the `name` by which messages call it, and the `target` file for its drafts.
@@ -29,6 +32,20 @@ class RecordingSource(NamedTuple):
     target: Path
     original: Path | None = None
     offset: float = 0
+
+
+@contextmanager
+def enclosed(folder: Path) -> Iterator[None]:
+    """Within the block, let the .eaf files in `folder` link only to recordings that are in that folder too.
+
+    Use it for an upload or an unpacked archive. Its author could otherwise name any recording on this computer.
+    """
+    folder = Path(os.path.abspath(folder))  # noqa: PTH100  as in `find_sources`
+    _enclosures.append(folder)
+    try:
+        yield
+    finally:
+        _enclosures.remove(folder)
 
 
 def read_form(file: Path, tiers: Sequence[str]) -> ElanForm:
@@ -110,7 +127,10 @@ def _files_in(path: Path, out: Path) -> Iterator[Path]:
 def _find_recording(file: Path, document: ElanForm, recordings: Sequence[Path]) -> pairing.Pairing | None:
     """Look for the recording of an .eaf file where that says it is, beside it, and among the other `recordings`."""
     links = document.annotations.media
-    linked = (Path(os.path.normpath(file.parent / elan.local_path(each.path))) for each in links)
+    linked = [Path(os.path.normpath(file.parent / elan.local_path(each.path))) for each in links]
+    for folder in filter(file.is_relative_to, _enclosures.copy()):
+        # Before the disk is asked, since Windows would connect to any computer that a path names.
+        linked = [each for each in linked if each.is_relative_to(folder)]
     near = [each for each in (*linked, *file.parent.iterdir()) if each.suffix.lower() in audio.SUFFIXES]
     sounds = dict.fromkeys([*filter(os.path.isfile, near), *recordings])
     return pairing.find_recording(file, links, NameIndex(sounds), by_own_name=True)

@@ -12,6 +12,7 @@ from hydra_node.dashboard.actions import (
     OUTPUT,
     Number,
     PageAction,
+    enclosed_uploads,
     erasing_outdated_archive,
     pack_download,
     uploaded,
@@ -44,7 +45,7 @@ class AddRecordings(_OnOneCollection, tag="recordings"):
         tiers = [each.strip() for each in self.tier.split(",") if each.strip()]
         added, upload = 0, folder / FILES / "archive"
         if archive:
-            with erasing_outdated_archive(folder):
+            with erasing_outdated_archive(folder), enclosed_uploads(folder):
                 # An interrupted action runs again, and must not bring back a recording that has been removed since.
                 if _last_removal(client, self.number) > upload.stat().st_mtime:
                     raise RecordingRemovedError(self.number)

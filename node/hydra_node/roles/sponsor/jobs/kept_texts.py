@@ -13,6 +13,8 @@ from hydra_node.datasets.lineage import Lineage, RowOrigin
 from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 
 TEXTS_FILE = "texts.json"
+NGRAMS_PATTERN = "*.arpa"
+"""The glob pattern of the file in which a speech model's folder has its n-grams."""
 
 
 class KeptTexts(msgspec.Struct, frozen=True):
@@ -39,12 +41,17 @@ def load_texts(folder: Path) -> KeptTexts | None:
     return load_record(folder / TEXTS_FILE, KeptTexts)
 
 
+def count_ngrams(folder: Path, texts: KeptTexts) -> None:
+    """Replace the n-grams of the kept model in `folder` by those of `texts`. Without any text, it has none."""
+    from hydra_node.evaluation.decoding import write_ngrams
+
+    write_ngrams(folder, [*texts.transcripts, *texts.written], decoding=None)
+
+
 def forget_withdrawn(folder: Path, find_withdrawn: Callable[[Lineage], set[RowOrigin]]) -> None:
     """Count the n-grams of the kept model in `folder` anew, if any of its transcripts has been withdrawn. Blocking."""
     texts = load_texts(folder)
     if texts and (withdrawn := find_withdrawn(texts.lineage)):
-        from hydra_node.evaluation.decoding import write_ngrams
-
         rest = texts.without(withdrawn)
-        write_ngrams(folder, [*rest.transcripts, *rest.written], decoding=None)
+        count_ngrams(folder, rest)
         save_record(folder / TEXTS_FILE, rest)  # last, so that the work is repeated after a crash
