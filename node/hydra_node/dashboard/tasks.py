@@ -20,7 +20,7 @@ import msgspec
 from filelock import FileLock, Timeout
 
 from hydra_node.dashboard import actions
-from hydra_node.dashboard.actions import FILES, OUTPUT, PageAction, Predict, StartJob
+from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, PageAction, Predict, StartJob
 from hydra_node.dashboard.transcripts.actions import AddRecordings, DownloadTranscripts, SpeakConsent, TrainAgain
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.jobs.records import load_record, save_record
@@ -246,6 +246,7 @@ class TaskRunner:
             if self._attempts[task] < MAX_ATTEMPTS:
                 self._start_worker(task)
             else:
+                filesystem.remove(task.folder / DRAFT)  # which may hold items, and which no withdrawal would reach
                 error = "the work has stopped unexpectedly, perhaps for lack of memory or disk space; free some, and "
                 error += f"try again. The details are in {task.folder / 'worker.log'}"
                 task.save_status(msgspec.structs.replace(status, state=TaskState.FAILED, error=error))

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from hydra_node.client.client import Client
 from hydra_node.daemon.activity import TrainerState
-from hydra_node.dashboard.actions import CompareJobs, ExportModel, MakeBackup, StartVolunteer
+from hydra_node.dashboard.actions import OUTPUT, CompareJobs, ExportModel, MakeBackup, StartVolunteer, output_lock
 from hydra_node.dashboard.group import own_trainer_state
 from hydra_node.dashboard.tasks import FolderInUseError, SavedTask, TaskRunner, TaskState
 from hydra_node.dashboard.training import is_trained
@@ -16,6 +16,7 @@ from hydra_node.dashboard.view import ChainWatcher
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor import escrow
 from hydra_node.roles.sponsor.jobs.stopped import stopped_by_own_host
+from hydra_node.system import filesystem
 
 TASK_CHECK_SECONDS = 2.0
 BACKUP_SECONDS = 86_400
@@ -53,11 +54,26 @@ async def keep_tasks_going(
 def _expire_withdrawn(runner: TaskRunner, watcher: ChainWatcher) -> None:
     """Delete each copy of a campaign's items from which somebody has withdrawn since its task began."""
     for task, action, status in runner.tasks().values():
-        if (action.copied_campaigns or action.withdrawals) and status.state is not TaskState.FAILED:
+        if isinstance(action, ExportModel):
+            if status.state is not TaskState.RUNNING:
+                _expire_model(task, action, watcher)
+        elif (action.copied_campaigns or action.withdrawals) and status.state is not TaskState.FAILED:
             with watcher.snapshot(overview=True) as view:
                 marks = action.withdrawal_marks(view)
             if marks != action.withdrawals:
                 runner.discard(task, action, "somebody has withdrawn data since you asked for this, so do it again")
+
+
+def _expire_model(task: SavedTask, action: ExportModel, watcher: ChainWatcher) -> None:
+    """Delete a prepared model whose n-grams may spell out a withdrawn transcript, and have it prepared again."""
+    with watcher.snapshot(overview=True) as view:
+        marks = action.withdrawal_marks(view)
+        # A model that was prepared before the host kept its own copy has no marks, and is usually still right.
+        is_outdated = marks != action.withdrawals and action.has_other_ngrams(view, task.folder)
+    if is_outdated:
+        with output_lock(task.folder):
+            filesystem.remove(task.folder / OUTPUT)
+        task.save(ExportModel(number=action.number, has_job_ended=True, withdrawals=marks), TaskState.WAITING)
 
 
 def _delete_old_backup(runner: TaskRunner) -> None:
@@ -120,6 +136,9 @@ def _due_exports(runner: TaskRunner, watcher: ChainWatcher) -> list[ExportModel]
         if not isinstance(action, ExportModel) or status.state is TaskState.RUNNING:
             continue
         is_waiting = status.state is TaskState.WAITING
+        if is_waiting and action.has_job_ended:  # after a withdrawal, also if the job was on an earlier chain
+            due.append(action)
+            continue
         if not is_waiting and (action.has_job_ended or status.result.get("is_final")):
             continue
         with watcher.snapshot(overview=True) as view:

@@ -542,7 +542,8 @@ class HostedNetwork:
             "the backup is merged into this home's network, which has lost nothing newer"
             if is_merged
             else "warning: whoever you have removed since this backup is back, and revoked or replaced links work "
-            "again; see `hydra-node host status` and `hydra-node people list`, and repeat what you did"
+            "again; see `hydra-node host status` and `hydra-node people list`, and repeat what you did. Items that "
+            "were withdrawn since are back too, until their speakers next open their pages; ask them to"
         )
 
     def _repair(self, *, new_chain: bool) -> None:

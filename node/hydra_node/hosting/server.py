@@ -129,7 +129,7 @@ async def run(folder: HostFolder) -> None:
     await asyncio.to_thread(migration.migrate, folder, lambda event: log.info("%s", event))
     record = await asyncio.to_thread(replacement.prepare_chain, folder)
     await asyncio.to_thread(services.discard_damaged_databases, folder)
-    await asyncio.to_thread(backups.discard_unpacked, folder)
+    await asyncio.to_thread(backups.discard_unfinished, folder)
     options = folder.options()
     identity = folder.identity()
     operator = Identity.from_seed(folder.access(OPERATOR).secret)

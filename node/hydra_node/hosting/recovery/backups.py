@@ -4,14 +4,17 @@ A backup has no chain, since a host can begin a new one (see `replacement`), and
 the collections. So it is small, holds nothing that was withdrawn before it, and can be made while people record.
 """
 
+import contextlib
 import os
 import shutil
+import tempfile
 import zipfile
 import zlib
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
+from filelock import FileLock
 from msgspec.structs import replace
 
 from hydra_node.collection import copies
@@ -24,11 +27,14 @@ from hydra_node.hosting.folder import TAB_LEDGERS, HostFolder
 from hydra_node.hosting.members import HostService, MemberBook
 from hydra_node.hosting.recovery import replacement
 from hydra_node.hosting.recovery.chain_record import ChainRecord
+from hydra_node.roles.sponsor.jobs.kept_texts import NGRAMS_PATTERN, count_ngrams, load_texts
 from hydra_node.system import database, filesystem
 
 _OMITTED = ("chain", "former", "treasury", "run", "stopped", "withdrawn", "collections", SPEAKERS_FOLDER, *HostService)
 _FILES_PER_REPORT = 100
 _UNPACKING = ".restoring-"
+_PACKING, _UNFINISHED = ".hydra-", "backup.zip"
+_NOTES = "backups"  # has a file for each backup that has begun and not ended, with the folder that it writes in
 _EXPECTED = "a file from `host backup`"
 _COMPRESSED = (".flac", ".png", ".safetensors")
 
@@ -36,10 +42,14 @@ _COMPRESSED = (".flac", ".png", ".safetensors")
 def write_backup(folder: HostFolder, record: ChainRecord, file: Path, report: Listener) -> None:
     """Save a hosted network, which may be running, with the latest `record` of its chains, as the ZIP `file`. Blocking.
 
-    The file appears only when it is complete, and only its owner can read it.
+    The file appears only when it is complete, and only its owner can read it. What a killed backup has left is deleted
+    first.
     """
-    with filesystem.scratch_folder(".hydra-", file.parent) as scratch:
-        unfinished = scratch / "backup.zip"
+    _discard_killed_backups(folder)
+    for each in file.parent.glob(f"{_PACKING}*/{_UNFINISHED}"):  # perhaps from another home
+        _discard_if_abandoned(each.parent)
+    with _packing_folder(folder, file.parent) as scratch:
+        unfinished = scratch / _UNFINISHED
         unfinished.touch(mode=0o600)
         with unfinished.open("r+b") as output:
             with zipfile.ZipFile(
@@ -54,6 +64,44 @@ def write_backup(folder: HostFolder, record: ChainRecord, file: Path, report: Li
             output.flush()
             os.fsync(output.fileno())
         filesystem.replace(unfinished, file)
+
+
+@contextlib.contextmanager
+def _packing_folder(folder: HostFolder, parent: Path) -> Iterator[Path]:
+    """Yield a temporary folder in `parent`, which the host's `folder` remembers until it is gone.
+
+    A backup is written beside its target, since only a rename within one disk is atomic. If the process is killed, keys
+    and voices stay there, where no withdrawal reaches them.
+    """
+    notes = filesystem.private_directory(folder.run_folder / _NOTES)
+    scratch = Path(tempfile.mkdtemp(prefix=_PACKING, dir=parent))
+    note = notes / scratch.name.removeprefix(_PACKING)
+    try:
+        with FileLock(scratch / "lock"):
+            filesystem.write_private(note, os.fsencode(parent.absolute()))
+            yield scratch
+    finally:
+        if filesystem.discard(scratch):
+            filesystem.discard(note)
+
+
+def _discard_killed_backups(folder: HostFolder) -> None:
+    for note in (folder.run_folder / _NOTES).glob("[!.]*"):
+        with contextlib.suppress(FileNotFoundError):  # its backup has just ended
+            scratch = Path(os.fsdecode(filesystem.read_shared(note)), _PACKING + note.name)
+            # A missing folder may be on a disk that is plugged in again later.
+            if scratch.is_dir() and _discard_if_abandoned(scratch):
+                filesystem.remove(note)
+
+
+def _discard_if_abandoned(scratch: Path) -> bool:
+    """Delete the temporary folder of a backup unless that is still running, and return whether the folder is gone."""
+    try:
+        with FileLock(scratch / "lock", blocking=False):
+            pass
+    except OSError:  # its process holds the lock, or the folder is another user's
+        return False
+    return filesystem.discard(scratch)
 
 
 def _add_collections(archive: zipfile.ZipFile, folder: HostFolder, report: Listener) -> None:
@@ -97,6 +145,7 @@ def restore_backup(file: Path, folder: HostFolder, report: Listener) -> bool:
         HydraError: The file is no backup, or that of another network. Nothing has changed.
     """
     parent = filesystem.private_directory(folder.path.parent)
+    discard_unpacked(folder)
     with filesystem.scratch_folder(_UNPACKING, parent) as scratch:
         unpacked = HostFolder(filesystem.private_directory(scratch / "host"))
         _unpack(file, unpacked, report)
@@ -118,6 +167,12 @@ def _restore_speakers(unpacked: HostFolder, home: Path) -> None:
     """Move the secret and the names behind speakers' pseudonyms from an unpacked backup to Hydra's `home`."""
     Pseudonyms(home).merge(unpacked.path)
     filesystem.remove(unpacked.path / SPEAKERS_FOLDER)
+
+
+def discard_unfinished(folder: HostFolder) -> None:
+    """Delete the keys and voices that the killed backups and restores of a host have left behind."""
+    _discard_killed_backups(folder)
+    discard_unpacked(folder)
 
 
 def discard_unpacked(folder: HostFolder) -> None:
@@ -173,12 +228,21 @@ def _merge(folder: HostFolder, backup: HostFolder, report: Listener) -> None:
     }
     for file in (each for each, load in readers.items() if each.exists() and not _loads(load)):
         filesystem.replace(file, file.with_suffix(".damaged"))
+    # The backup's n-grams may have transcripts that were withdrawn since, which the home's list of texts lacks.
+    uncounted = {}
+    for saved_ngrams in list(backup.path.glob(f"models/*/{NGRAMS_PATTERN}")):
+        ngrams = folder.path / saved_ngrams.relative_to(backup.path)
+        if not ngrams.exists() and (texts := load_texts(ngrams.parent)):
+            uncounted[ngrams.parent] = texts
+            filesystem.remove(saved_ngrams)
     for path in sorted(backup.path.rglob("*")):
         name = path.relative_to(backup.path)
         is_plain = name.parts[0] in ("models", "host.key", "translation.json", "settings.json", "page.pem")
         if is_plain and path.is_file() and not (folder.path / name).exists():
             filesystem.private_directory((folder.path / name).parent)
             filesystem.replace(path, folder.path / name)
+    for model, texts in uncounted.items():
+        count_ngrams(model, texts)
     migration.migrate(folder, report)
     with PeopleStore.opened(folder.people_file) as own, PeopleStore.opened(backup.people_file) as theirs:
         own.merge(theirs)
