@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+import sentencepiece
 import tokenizers
 
 from hydra_node.compute.pretrained import translate_library_errors
@@ -52,7 +53,7 @@ def collect(model: Any, processor: Any) -> dict[str, bytes]:
                 model.generation_config.save_pretrained(folder)
             for part in _parts(processor):
                 part.save_pretrained(folder, save_jinja_files=False)  # no subfolder
-        files = {path.name: path.read_bytes() for path in folder.iterdir()}
+        files = _sentencepiece_models(processor) | {path.name: path.read_bytes() for path in folder.iterdir()}
     for name, data in files.items():
         if name in SETTINGS:
             kept = {key: value for key, value in json.loads(data).items() if not _NEVER_KEPT.fullmatch(key)}
@@ -60,6 +61,24 @@ def collect(model: Any, processor: Any) -> dict[str, bytes]:
         elif name.endswith(".json"):  # the program's CID must not depend on the sponsor's line endings
             files[name] = data.replace(b"\r\n", b"\n")
     return files
+
+
+def _sentencepiece_models(processor: Any) -> dict[str, bytes]:
+    """Return the SentencePiece files in the folder that a tokenizer was loaded from, by name.
+
+    transformers does not save them again, but llama.cpp needs them to convert models such as Gemma 2.
+    """
+    source = getattr(processor, "name_or_path", "")
+    paths = [Path(source, name) for name in VOCABULARIES if source and name.endswith(".model")]
+    return {path.name: path.read_bytes() for path in paths if path.is_file() and _is_sentencepiece(path)}
+
+
+def _is_sentencepiece(path: Path) -> bool:
+    """The file will be published, and a stranger's folder could link to any private file under such a name."""
+    try:
+        return bool(sentencepiece.SentencePieceProcessor(model_proto=path.read_bytes()).vocab_size())
+    except RuntimeError:
+        return False
 
 
 def _parts(processor: Any) -> list[Any]:
