@@ -245,9 +245,12 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     speakers = _named(profiles, _SPEAKERS) if _named(profiles, ("assistant",)) else []
     prompts = _named(profiles, _PROMPTS) or speakers or _histories(profiles)
     if not chats and len(_named(profiles, ("prompt", "completion"))) != 2:
-        has_response = any(_named(profiles, tier) for tier in _COMPLETIONS)
-        earlier_turns = [*prompts, *_histories(profiles)] if has_response else []
-        chats = [name for name in _of_kind(profiles, "messages") if name not in earlier_turns]
+        answers = _named(profiles, list(chain(*_COMPLETIONS)))
+        halves = [*prompts, *_histories(profiles), *answers] if answers and prompts else []
+        # Beside a label or a response, a conversation that is written as text may be just that: a text.
+        may_be_text = answers or any(_named(profiles, tier) for tier in LABELS)
+        found = _of_kind(profiles, "messages") if may_be_text else _chats(profiles)
+        chats = [name for name in found if name not in halves]
     if options.messages or (chats and not explicit):
         return _given(profiles, options.messages or _single(chats, "--messages"), "messages", "input")
     # A yes or no beside a prompt and its completion is a thumb up or down, as in TRL's unpaired preferences.
@@ -262,7 +265,7 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     prompt = options.prompt or ",".join(name for name in prompts if name != completion)
     if prompt and completion:
         roles = _given(profiles, prompt, "text", "prompt") | _given(profiles, completion, "text", "completion")
-        for name in roles.keys() & {*_of_kind(profiles, "messages"), *_histories(profiles)}:
+        for name in roles.keys() & {*_chats(profiles), *_histories(profiles)}:
             roles[name] = "messages", roles[name][1]
         return roles
     if explicit:
@@ -297,6 +300,10 @@ def _conversation_context(profiles: Profiles, roles: Roles) -> Roles:
     tools = [name for name in _named(others, _TOOLS) if all(each[0] in "[{" for each in others[name].names)]
     context |= dict.fromkeys(tools[:1], ("text", "tools"))
     return context | dict.fromkeys(_histories(others), ("messages", "prompt"))
+
+
+def _chats(profiles: Profiles) -> list[str]:
+    return [name for name, profile in profiles.items() if profile.has_messages]
 
 
 def _histories(profiles: Profiles) -> list[str]:

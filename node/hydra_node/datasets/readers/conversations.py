@@ -1,7 +1,11 @@
 """Convert conversations and tools in the formats of OpenAI and ShareGPT to what transformers' chat templates read."""
 
+import ast
 import json
-from typing import Any
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -10,24 +14,82 @@ from hydra_node.datasets.readers import row_flags
 
 _REASONING_FIELDS = ("reasoning_content", "thinking", "reasoning")
 _CONTENT_FIELDS = ("content", "value", "text")
-KNOWN_FIELDS = frozenset(
-    {"role", "from", *_CONTENT_FIELDS, "name", "tool_calls", "function_call", "tool_call_id", *_REASONING_FIELDS}
-)
+_CALL_FIELDS = ("tool_calls", "function_call")
+_KNOWN_FIELDS = frozenset({"role", "from", "name", "tool_call_id", *_CONTENT_FIELDS, *_CALL_FIELDS, *_REASONING_FIELDS})
+_PART_FIELDS = ("text", "value", "content", "thinking", "reasoning")
+_TEXT_PARTS = ("text", "input_text", "output_text")
+_REASONING_PARTS = ("reasoning", "thinking")
 _PAIR = ("user", "assistant")
 _CALLERS = ("function_call", "tool_call")  # ShareGPT's speakers whose text is a call
 _ROLES = {
     "human": "user",
     "prompter": "user",
-    **dict.fromkeys(("gpt", "chatgpt", "bing", "bard", "model", "bot", "ai", *_CALLERS), "assistant"),
+    **dict.fromkeys(("gpt", "chatgpt", "bing", "bard", "model", "bot", "chatbot", "ai", *_CALLERS), "assistant"),
     **dict.fromkeys(("observation", "function", "function_response", "tool_response"), "tool"),
 }
+_SPEAKERS = frozenset({"system", *_ROLES, *_ROLES.values()})
+_WRITTEN_OBJECT = re.compile(r"""\s*+\[?\s*+\{\s*+["']""")
+_WRITTEN_SPEAKER = re.compile(r"""["'](?:role|from)["']\s*+:""")
+_STRING_OR_GAP = re.compile(r"""('(?:[^'\\]|\\.)*+'?|"(?:[^"\\]|\\.)*+"?)|\}(?=\s++\{)""")
+"""A quoted text, or the end of an object after which NumPy writes no comma."""
+_MAX_PYTHON_CHARACTERS = 1 << 20  # Python's parser needs hundreds of bytes for each
+
+
+class _Content(NamedTuple):
+    """What the content of a message consists of."""
+
+    text: str
+    reasoning: str = ""
+    calls: tuple[dict[str, Any], ...] = ()
+
+
+def find_messages(cell: Any) -> list[dict[str, Any]]:
+    """Return the messages in a cell that is one message, or that has some written as text. Otherwise return none.
+
+    A model may also be taught to write JSON with a field `role` or `from`. So the objects count as messages only if one
+    has both a usual speaker and something to say.
+    """
+    if isinstance(cell, str) and not (_WRITTEN_OBJECT.match(cell) and _WRITTEN_SPEAKER.search(cell)):
+        return []
+    try:
+        turns = _objects(cell)
+    except ValueError:  # an ordinary text
+        return []
+    speakers = [str(turn.get("role") or turn.get("from") or "").lower() for turn in turns]
+    speaking = (
+        each for each, turn in zip(speakers, turns, strict=True) if turn.keys() & {*_CONTENT_FIELDS, *_CALL_FIELDS}
+    )
+    return turns if all(speakers) and not _SPEAKERS.isdisjoint(speaking) else []
+
+
+def unread_fields(turn: dict[str, Any]) -> Iterator[str]:
+    """Yield the names of those fields of a message, and of its parts, whose values `to_messages` leaves out."""
+    yield from _unread(turn, _KNOWN_FIELDS, _CONTENT_FIELDS, _REASONING_FIELDS, _CALL_FIELDS)
+    content = _first(turn, _CONTENT_FIELDS)
+    for part in content if isinstance(content, list) else ():
+        if isinstance(part, dict) and part.get("type") in (*_TEXT_PARTS, *_REASONING_PARTS):
+            yield from (f"content.{name}" for name in _unread(part, frozenset({"type", *_PART_FIELDS}), _PART_FIELDS))
+
+
+def _unread(fields: dict[str, Any], known: frozenset[str], *synonyms: tuple[str, ...]) -> Iterator[str]:
+    """Yield the filled fields that are not `known`, and those that differ from an earlier field of the same meaning."""
+    filled = {name: value for name, value in fields.items() if value not in (None, "", [], {})}
+    yield from (str(name) for name in filled if name not in known)
+    for names in synonyms:
+        yield from (name for name in names if name in filled and filled[name] != _first(fields, names))
+
+
+def _first(fields: dict[str, Any], names: tuple[str, ...]) -> Any:
+    """Return the value of the first field with one of the `names` that is not empty, or else an empty one or None."""
+    present = [fields[name] for name in names if fields.get(name) is not None]
+    return next(filter(None, present), present[0] if present else None)
 
 
 def to_messages(value: Any, *, is_prompt: bool) -> list[ChatMessage]:
     """Convert a conversation in the format of OpenAI or ShareGPT to a list of messages with a `role` and a `content`.
 
     Args:
-        value: A list of messages, or of pairs of a question and its answer. It may be written as JSON.
+        value: One message, or a list of messages or of pairs of a question and its answer. It may be written as text.
         is_prompt: Whether the model only reads these messages. Then there may be none, and their flags do not matter.
 
     Raises:
@@ -36,6 +98,8 @@ def to_messages(value: Any, *, is_prompt: bool) -> list[ChatMessage]:
     turns = _parsed(value or [])
     if is_prompt and not turns:
         return []
+    if isinstance(turns, dict) and find_messages(turns):
+        turns = [turns]
     if isinstance(turns, list) and all(isinstance(pair, list) and len(pair) == len(_PAIR) for pair in turns):
         turns = [{"role": role, "content": text} for pair in turns for role, text in zip(_PAIR, pair, strict=True)]
     if not (isinstance(turns, list) and turns and all(isinstance(turn, dict) for turn in turns)):
@@ -67,28 +131,35 @@ def _to_message(turn: dict[str, Any]) -> ChatMessage:
         raise TypeError("it must have a role")
     speaker = speaker.lower()
     role = _ROLES.get(speaker, speaker)
-    content = next((turn[name] for name in _CONTENT_FIELDS if name in turn), None)
-    calls = _objects(turn.get("tool_calls") or turn.get("function_call"))
+    given = _first(turn, _CONTENT_FIELDS)
+    calls = _objects(_first(turn, _CALL_FIELDS))
     if speaker in _CALLERS:
-        calls += _objects(content)
-        content = None
+        content = _Content("", calls=tuple(_objects(given)))
+    else:
+        content = _Content("") if calls and not given else _to_content(given, role)
+    calls = [*calls, *content.calls]
+    if speaker in _CALLERS and not calls:
+        raise ValueError("it must have a tool call")
     if calls and role != "assistant":
         raise ValueError("only the assistant can call tools")
 
+    reasoning = _first(turn, _REASONING_FIELDS)
+    if content.reasoning and reasoning != content.reasoning:
+        reasoning = (reasoning or "") + content.reasoning
     optional = {
-        "reasoning_content": next(filter(None, map(turn.get, _REASONING_FIELDS)), None),
+        "reasoning_content": reasoning,
         "tool_calls": [_to_call(call) for call in calls],
         "tool_call_id": turn.get("tool_call_id"),
         "name": turn.get("name"),
     }
-    fields: dict[str, Any] = {"role": role, "content": "" if calls and not content else _to_text(content, role)}
+    fields: dict[str, Any] = {"role": role, "content": content.text}
     fields |= {name: value for name, value in optional.items() if value}
     # Encoding rejects unpaired surrogates, and decoding checks the types.
     return msgspec.json.decode(msgspec.json.encode(fields), type=ChatMessage)
 
 
 def _refuse_flags(turn: dict[str, Any], role: str) -> None:
-    fields = {name: value for name, value in turn.items() if name not in KNOWN_FIELDS}
+    fields = {name: value for name, value in turn.items() if name not in _KNOWN_FIELDS}
     if flag := row_flags.find_message_flag(fields, role):
         raise ValueError(
             f"it has {flag}, but training learns all of the assistant's messages alike, and no others; put the "
@@ -97,15 +168,33 @@ def _refuse_flags(turn: dict[str, Any], role: str) -> None:
         )
 
 
-def _to_text(content: Any, role: str) -> str:
-    if isinstance(content, str):
-        return content
-    is_parts = isinstance(content, list) and all(isinstance(part, dict) and "text" in part for part in content)
-    if role == "tool" and not (is_parts and content and all(part.get("type") == "text" for part in content)):
-        return json.dumps(content, ensure_ascii=False)  # a tool may return any value
+def _to_content(given: Any, role: str) -> _Content:
+    if isinstance(given, str):
+        return _Content(given)
+    is_parts = isinstance(given, list) and all(isinstance(part, dict) for part in given)
+    if role == "tool" and not (is_parts and given and all(map(_is_text_part, given))):
+        return _Content(json.dumps(given, ensure_ascii=False))  # a tool may return any value
     if not is_parts:
-        raise TypeError("it must have text content or a tool call")
-    return "".join(part["text"] for part in content)
+        raise TypeError(f"it must have a tool call, or a text in one of the fields {', '.join(_CONTENT_FIELDS)}")
+    texts, thoughts, calls = [], [], []
+    for part in given:
+        kind, value = part.get("type") or "text", _first(part, _PART_FIELDS)
+        if kind in _CALLERS:
+            calls += _objects(value or part)
+        elif kind in _REASONING_PARTS and isinstance(value, str):
+            thoughts.append(value)
+        elif isinstance(value, str) and (kind in _TEXT_PARTS or part.get("text")):
+            texts.append(value)
+        else:
+            raise TypeError(
+                f"its part of the type {str(kind)[:40]!r} has no text, and a language model reads only text; "
+                'write each part as {"type": "text", "text": "Hi"}, or remove it'
+            )
+    return _Content("".join(texts), "".join(thoughts), tuple(calls))
+
+
+def _is_text_part(part: dict[str, Any]) -> bool:
+    return part.get("type") in _TEXT_PARTS and isinstance(_first(part, _PART_FIELDS), str)
 
 
 def _to_call(given: dict[str, Any]) -> ToolCall:
@@ -132,7 +221,13 @@ def _objects(value: Any) -> list[dict[str, Any]]:
 
 
 def _parsed(value: Any) -> Any:
-    try:
-        return json.loads(value) if isinstance(value, str) else value
-    except (ValueError, RecursionError) as error:
-        raise ValueError(f"{value[:60]!r} is not valid JSON") from error
+    """Return a value, or what it spells if it is a text: JSON, or a list as pandas writes it into a CSV file."""
+    if not isinstance(value, str):
+        return value
+    with suppress(ValueError, RecursionError):  # not JSON
+        return json.loads(value)
+    if value.lstrip().startswith(("[", "{")) and len(value) <= _MAX_PYTHON_CHARACTERS:
+        with_commas = _STRING_OR_GAP.sub(lambda found: found[1] or "},", value.strip())
+        with suppress(ValueError, TypeError, SyntaxError, RecursionError, MemoryError):  # not Python either
+            return json.loads(json.dumps(ast.literal_eval(with_commas)))  # runs no code
+    raise ValueError(f"{value[:60]!r} is not valid JSON")

@@ -13,7 +13,6 @@ from hydra_node.datasets.readers.profile import ColumnProfile, Form
 _NO_LABEL_CODE = re.compile(r"-\d+|9{2,}")
 _NOTES: dict[Form, str] = {
     "pages": "have several pages or frames, of which only the first is used",
-    "message fields": "have message fields that chat templates do not know, which are left out",
 }
 _LOOKALIKES = str.maketrans("\u064a\u0643\u0430\u0435\u043e\u0440\u0441\u0445\u03bf", "\u06cc\u06a9aeopcxo", " ")
 """Arabic, Cyrillic and Greek letters that are drawn like others, and the space. Each tells words apart somewhere."""
@@ -56,6 +55,7 @@ def describe_column(
         facts.append(f"up to {profile.longest_clip / audio.SAMPLE_RATE:.1f} s, converted to one channel at 16 kHz")
     if column.kind == "image":
         facts.append(f"{len(profile.sizes):,} size(s), resized to {list(column.shape)} for built-in models")
+    facts += _about_messages(column, profile)
     facts += [f"{counts[form]:,} row(s) {note}" for form, note in _NOTES.items() if counts[form]]
     return f"  {column.name!r}: {', '.join(facts)}"
 
@@ -69,6 +69,15 @@ def _range(column: Column, profile: ColumnProfile) -> Iterator[str]:
         yield f"from {profile.low:g} to {profile.high:g}"
     if column.kind == "array" and column.scale != 1:
         yield f"divided by {column.scale:g} for built-in models"
+
+
+def _about_messages(column: Column, profile: ColumnProfile) -> Iterator[str]:
+    if column.kind == "messages" and profile.unread_fields:
+        fields = abbreviate([f"{name[:60]} ({count:,})" for name, count in profile.unread_fields.most_common()], 20)
+        yield f"with fields that are left out, in so many rows: {fields}"
+    written = profile.counts["written messages"]
+    if column.kind == "text" and column.role in ("prompt", "completion") and written:
+        yield f"WARNING: {written:,} row(s) hold messages, but are read as text ({profile.first['written messages']})"
 
 
 def _doubts_about_names(column: Column, profile: ColumnProfile) -> Iterator[str]:

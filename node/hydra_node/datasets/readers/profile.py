@@ -22,6 +22,7 @@ from hydra_node.datasets.spelling import spelling_key
 
 MAX_CATEGORIES = 1000
 _FEW = 20
+_MAX_FIELDS = 100
 _PROSE_BYTES = 20
 _CODE = r"^(0\d+|\d{17,})$"
 _THOUSANDS = r"^[-+]?[1-9]\d{0,2}[,.]\d{3}$"
@@ -33,7 +34,7 @@ Form = Literal[
     "placeholder",  # such as NA
     "number", "fraction", "comma", "comma or thousands", "point", "point or thousands",
     "code",  # digits that a float would change, such as 007
-    "list", "list of several", "array", "nested", "messages", "message fields",
+    "list", "list of several", "array", "nested", "messages", "written messages",
     "image", "color", "pages", "audio", "unread file",
 ]  # fmt: skip
 """A property of one raw cell of a user's file, such as being a number or an image.
@@ -76,6 +77,7 @@ class ColumnProfile:
         squares: The sum of the numbers' squared deviations from `mean`.
         dates: The values that are dates.
         pixels: The brightness of the arrays.
+        unread_fields: For each field of messages that is left out, the number of rows that have it.
     """
 
     max_names: int = MAX_CATEGORIES
@@ -97,6 +99,7 @@ class ColumnProfile:
     squares: float = 0.0
     dates: DateTally = field(default_factory=DateTally)
     pixels: PixelRange = field(default_factory=PixelRange)
+    unread_fields: Counter[str] = field(default_factory=Counter)
     _spellings: dict[str, str] = field(default_factory=dict)  # the word in `names` for each `spelling_key`
     _uses: dict[str, tuple[int, int]] = field(default_factory=dict)  # how often, and minus the latest row
     _rows: int = 0
@@ -161,6 +164,11 @@ class ColumnProfile:
         words = self.counts["word"]
         varied = len(self.names) > min(words / 2, MAX_CATEGORIES) or self.most_characters > MAX_NAME
         return varied and 2 * self.counts["phrase"] > words and self.total_bytes >= _PROSE_BYTES * words
+
+    @property
+    def has_messages(self) -> bool:
+        """Whether the values are conversations, which may be written as text."""
+        return self.kind == "messages" or 2 * self.counts["written messages"] > self.scalars
 
     @property
     def has_lists(self) -> bool:
@@ -277,6 +285,9 @@ class ColumnProfile:
             self._count("unread file", where)
         if isinstance(value, str):
             value.encode()  # which says what is wrong with invalid Unicode
+            if turns := conversations.find_messages(value):
+                self._count("written messages", where, times)
+                self._count_unread_fields(turns, times)
         elif isinstance(value, values.Recording):
             self._add_recording(value, where)
         elif isinstance(value, bytes) or (isinstance(value, dict) and isinstance(value.get("bytes"), bytes)):
@@ -307,12 +318,18 @@ class ColumnProfile:
         except InvalidDataError as error:
             self.faults[where] = Fault(f"{recording.name[-MAX_NAME:]}: {error.what}".removeprefix(": "), error.remedy)
 
+    def _count_unread_fields(self, turns: list[dict[str, Any]], times: int = 1) -> None:
+        for name in dict.fromkeys(name for turn in turns for name in conversations.unread_fields(turn)):
+            if name in self.unread_fields or len(self.unread_fields) < _MAX_FIELDS:
+                self.unread_fields[name] += times
+
     def _add_nested(self, value: Any, where: str) -> None:
+        if isinstance(value, dict):
+            value = conversations.find_messages(value) or value
         if isinstance(value, list) and value and all(type(v) is dict and v.keys() & {"role", "from"} for v in value):
             self._count("messages", where)
             self._measure(to_text(value))
-            if any(turn.keys() - conversations.KNOWN_FIELDS for turn in value):
-                self._count("message fields", where)
+            self._count_unread_fields(value)
             return
         try:
             array = np.asarray(value)

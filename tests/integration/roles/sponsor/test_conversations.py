@@ -185,6 +185,58 @@ def test_a_turn_that_the_template_later_rewrites_is_its_own_sample(sponsor):
     assert sponsor.targets({"messages": REASONING}) == ["hm,A<end>", "so,B<end>"]
 
 
+def counted(sponsor):
+    return [note for note in sponsor.notes if note.startswith(("1 row ", "2 rows "))]
+
+
+THOUGHT = [CHAT[1], turn("assistant", "<think>\nhm\n</think>\nLater.")]
+DROPS_THOUGHTS = OPENS_REASONING.replace("m.content | trim", "m.content.split('</think>')[-1]")
+
+
+@pytest.mark.parametrize(
+    ("template", "messages", "lost"),
+    [
+        (HEADERS, [*CHAT, turn("user", "Now?"), turn("user", "Yes.")], "role 'user' after the last response"),
+        (HEADERS, [CHAT[1], turn("gpt-4", "No."), *CHAT[1:]], "unknown role 'gpt-4'"),
+        (HEADERS, [CHAT[2], *CHAT[1:]], "first message is the assistant's"),
+        (HEADERS, [CHAT[1] | {"name": "user"}, CHAT[2]], "a name on the role 'user' that"),
+        (BRACKETS, REASONING, "reasoning that the model's chat template leaves out"),
+        (DROPS_THOUGHTS, THOUGHT, "reasoning that the model's chat template leaves out"),
+        (
+            HEADERS.replace("in messages", "in messages[-2:]"),
+            [turn("system", "Sail?"), *CHAT[1:]],
+            "role 'system' that",
+        ),
+        (
+            HEADERS.replace("| trim", "if not m.tool_calls"),
+            with_call(content="Hm", function_call=CALL),
+            "beside a tool",
+        ),
+        (HEADERS.replace("c.function |", "c.function.name |"), TOOL_USE, "arguments"),
+    ],
+    ids=["unanswered", "role", "greeting", "name", "reasoning", "think", "system", "beside a call", "arguments"],
+)
+def test_what_is_not_learned_or_read_is_counted_and_named(sponsor, template, messages, lost):
+    sponsor.save(untagged(template))
+    sponsor.draft([{"messages": each} for each in (messages, CHAT[1:], messages)])
+    [note] = counted(sponsor)
+    assert note.startswith("2 rows ") and lost in note
+    assert not any("may never stop" in note for note in sponsor.notes)
+
+
+def test_a_template_that_only_rewrites_texts_loses_nothing(sponsor):
+    rewrites = "m.content.split('<think>')[-1].replace('</think>', '|') | upper | tojson"
+    sponsor.save(untagged(FORGETS_REASONING.replace("m.content | trim", rewrites)))
+    sponsor.draft([{"messages": each} for each in (REASONING, THOUGHT, TOOL_USE)])
+    assert not counted(sponsor)
+
+
+def test_the_refusal_of_rows_without_a_response_names_their_roles(sponsor):
+    sponsor.save(untagged(HEADERS))
+    with pytest.raises(HydraError, match="unknown role 'agent'"):
+        sponsor.draft([{"messages": [CHAT[1], turn("Agent", "No.")]}])
+
+
 def test_a_model_without_a_template_learns_calls_and_reasoning(sponsor):
     sponsor.save(None)
     call = json.dumps(CALL, ensure_ascii=False)
@@ -235,6 +287,7 @@ def test_lora_teaches_a_base_model_to_end_its_turn(ipfs, sponsor, tmp_path, is_t
 
 
 EARLIER = [turn("user", "Hi"), turn("assistant", "Ho")]
+ASKED = turn("user", "A\n\nB")
 
 
 @pytest.mark.parametrize(
@@ -248,6 +301,14 @@ EARLIER = [turn("user", "Hi"), turn("assistant", "Ho")]
         *(
             ({"query": "A\n\nB", "response": "C", "history": history}, "<user>Hi</s><assistant>Ho</s>")
             for history in ([["Hi", "Ho"]], EARLIER, [EARLIER[0], EARLIER[1] | {"weight": 0}])
+        ),
+        ({"prompt": "A\n\nB", "response": [turn("user", "A\n\nB"), turn("assistant", "C")]}, ""),
+        *(
+            (
+                {"prompt": prompt, "response": [turn("system", "S"), *EARLIER, ASKED, turn("assistant", "C")]},
+                "<user>Hi</s><assistant>Ho</s>",
+            )
+            for prompt in ("A\n\nB ", [*EARLIER, ASKED], [turn("system", "S"), *EARLIER, ASKED])
         ),
         ({"User": "A\n\nB", "Assistant": "C"}, ""),
         ({"thread": [{"role": "prompter", "text": "A\n\nB"}, {"role": "assistant", "text": "C", "weight": 1}]}, ""),

@@ -133,7 +133,7 @@ class ColumnCells:
     @property
     def may_be_compound(self) -> Mask:
         """Whether each value may be more than a name or a number: a list, even as text, an object or a file."""
-        found = ~self.is_single | self.texts.contains("[", self.is_word)
+        found = ~self.is_single | self.texts.contains("[", self.is_word) | self.texts.contains("{", self.is_word)
         if self.has(UnreadFile):
             found |= np.array([isinstance(each, UnreadFile) for each in self.values])
         return found

@@ -43,7 +43,7 @@ from hydra_node.datasets.readers.batches.rows import RowBatch, numbered, records
 from hydra_node.datasets.readers.parsing.formats import MAX_CLASSES
 from hydra_node.datasets.readers.profile import MAX_CATEGORIES, ColumnProfile, Fault
 from hydra_node.datasets.readers.sources import Source, open_source
-from hydra_node.datasets.readers.table import conversion
+from hydra_node.datasets.readers.table import conversion, prompts
 from hydra_node.datasets.readers.table.sampling import Reservoir
 from hydra_node.datasets.readers.table.screening import PersonalDataScan
 from hydra_node.datasets.readers.table.selection import RowSelection
@@ -269,6 +269,7 @@ class Table:
                 raise flagged
             column_checks.check_guess(self.profiles, assigned, self.options, omitted)
             self._check_leaks(assigned)
+            prompts.check(self._source, assigned, self.options, self.report)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
         keep = self._kept_names(kind for kind, _ in assigned.values())

@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from typing import Any, NamedTuple, cast
 
 from hydra_node.datasets.columns import ChatMessage, Column, Role, Row, with_role
@@ -158,7 +159,8 @@ class Dialogue(NamedTuple):
 def to_dialogue(columns: Sequence[Column], row: Row) -> Dialogue:
     """Convert a row of any supported layout, such as Alpaca's or ShareGPT's, to chat messages.
 
-    The order is the system prompt, any earlier turns, the row's prompt texts as one user message, and the response.
+    The order is the system prompt, any earlier turns, the row's prompt texts as one user message, and the response. A
+    prompt that the completion repeats is there only once.
     """
 
     def cells(role: Role, kind: str) -> list[Any]:
@@ -175,12 +177,33 @@ def to_dialogue(columns: Sequence[Column], row: Row) -> Dialogue:
     if response := _join(cells("completion", "text")):
         completion = [ChatMessage(role="assistant", content=response)]
 
+    prompt, completion = _without_repetition(prompt, completion)
+
     system = ChatMessage(role="system", content=_join(cells("system", "text")))
     if system["content"] and system not in (prompt or completion)[:1]:
         prompt.insert(0, system)
 
     tools = next(filter(None, cells("tools", "text")), None)
     return Dialogue(prompt, completion, json.loads(tools) if tools else None)
+
+
+def _without_repetition(
+    prompt: list[ChatMessage], completion: list[ChatMessage]
+) -> tuple[list[ChatMessage], list[ChatMessage]]:
+    """Divide a completion that is the whole chat, as in many preference pairs, at the end of the prompt within it."""
+    instructions = list(takewhile(lambda message: message["role"] == "system", prompt))
+    asked = list(map(_gist, prompt[len(instructions) :]))
+    said = list(map(_gist, completion))
+    # After a response, the user may well say the same again.
+    starts = range(1 if completion and completion[0]["role"] == "assistant" else len(said))
+    end = next((start + len(asked) for start in starts if said[start : start + len(asked)] == asked), 0)
+    if not end:
+        return prompt, completion
+    return [each for each in instructions if _gist(each) not in said[:end]] + completion[:end], completion[end:]
+
+
+def _gist(message: ChatMessage) -> tuple[str, str]:
+    return message["role"], message["content"].strip()
 
 
 def _join(texts: Sequence[str | None]) -> str:

@@ -9,7 +9,7 @@ import contextlib
 import copy
 import itertools
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import numpy as np
@@ -20,6 +20,7 @@ from torch.nn import functional
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import ChatMessage, Row, with_role
 from hydra_node.models.draft import IGNORE_INDEX, token_loss
+from hydra_node.models.huggingface.tasks import omissions
 from hydra_node.models.huggingface.tasks.chat import (
     PLAIN_CHAT_TEMPLATE,
     PROBE,
@@ -41,6 +42,7 @@ CHUNK_TOKENS = 256
 The output layer is quantized again for each such chunk, so smaller chunks would take noticeably more time.
 """
 MAX_WHOLE_LOGITS = 1 << 24
+_MAX_REPORTED_CHANGES = 30  # a chat may call each speaker by name
 MAX_TARGET_SHARE = 0.9
 """If at most this fraction of the tokens count toward the loss, logits are computed only for those tokens.
 
@@ -199,7 +201,8 @@ class LanguageModeling(TextPreprocessor):
 
     def _stop_at_end_of_turn(self) -> None:
         """Make generation stop at the token that ends a response. In base models, that is often not the EOS token."""
-        messages = [ChatMessage(role="user", content="?"), ChatMessage(role="assistant", content=PROBE)]
+        # The start of a response is found by comparing it with `PROBE`, so it must begin otherwise.
+        messages = [ChatMessage(role="user", content="?"), ChatMessage(role="assistant", content=f"a{PROBE}")]
         probe = Conversation(self.processor, messages)
         _, found, ending = probe.text().rpartition(PROBE)
         tokens = self.processor(ending, add_special_tokens=False)["input_ids"] if found else []
@@ -260,16 +263,23 @@ class LanguageModeling(TextPreprocessor):
         messages = [*dialogue.prompt, *dialogue.completion]
         prompt_length = len(dialogue.prompt)
         turns = response_indices(messages, prompt_length)
+        self._count_omissions(omissions.of_order(messages, prompt_length))
         if not turns:
             self.changes["skipped because no assistant message follows a prompt"] += 1
             return
         conversation = Conversation(self.processor, messages[: turns[-1] + 1], prompt_length, dialogue.tools)
         conversation.check_tools()
+        self._count_omissions(omissions.of_template(conversation))
         self._stop_after_tool_calls(conversation)
         for tokens in conversation.encode():
             if not any(tokens.is_target):
                 raise InvalidRequestError("the model's chat template marks no token as part of the response")
             yield from self._masked(tokens)
+
+    def _count_omissions(self, found: Iterable[str]) -> None:
+        has_room = len(self.changes) < _MAX_REPORTED_CHANGES
+        further = "with further roles or parts that are not learned"
+        self.changes.update(dict.fromkeys((each if has_room or each in self.changes else further for each in found), 1))
 
     def _masked(self, tokens: MaskedTokens) -> Iterator[Row]:
         """Yield the sample of a sequence, unless truncation leaves it no target."""
