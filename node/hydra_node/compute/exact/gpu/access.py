@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterable
 from typing import NamedTuple, Self
 
-from hydra_node.compute.exact.graph import View
+from hydra_node.compute.exact.graph import MAX_RANK, View
 
 Run = tuple[int, int]
 """The length of an axis, and its stride in elements."""
@@ -68,7 +68,7 @@ class Access(NamedTuple):
         return self.offset == 0 and reached == size
 
     def then(self, outer: Access) -> Access | None:
-        """Return the access that applies `outer` to this access's result, or None if no strides can express that."""
+        """Return the access that applies `outer` to this access's result, or None if MAX_RANK runs cannot do that."""
         if len(outer.runs) == 1:
             ((_, factor),) = outer.runs
             scaled = ((length, stride * factor) for length, stride in self.runs)
@@ -95,4 +95,5 @@ class Access(NamedTuple):
                 axes.append((taken, step * strides[digit]))
                 remaining //= taken
                 distance *= taken
-        return Access.of(offset, reversed(axes))
+        composed = Access.of(offset, reversed(axes))
+        return composed if len(composed.runs) <= MAX_RANK else None

@@ -89,15 +89,14 @@ def sweep_round() -> tuple[ir.Fusion, dict[ir.Buffer, Array]]:
 def _sweep(name: str, rounds: int) -> Array:
     compiler, (launch, contents) = compiler_for(name), sweep_round()
     runtime = compiler.runtime
-    (call,) = render(launch, runtime.target)
-    compiler.prepare({call.kernel: launch})
+    calls = render(launch, runtime.target)
+    compiler.prepare({calls[0].kernel: launch})
     queue = runtime.queue()
     addresses = {buffer: DeviceAddress(runtime.allocate(buffer.nbytes)) for buffer in contents}
     for buffer, words in contents.items():
         queue.upload(addresses[buffer], words)
-    bound = compiler.bind(call, [addresses[each] for each in call.buffers])
-    for _ in range(rounds):
-        queue.launch(bound)
+    for call in [compiler.bind(call, [addresses[each] for each in call.buffers]) for call in calls] * rounds:
+        queue.launch(call)
     checksums = np.empty(SWEEP_SIZE, np.int32)
     queue.download(checksums, addresses[launch.sinks[-1].buffer])
     return checksums

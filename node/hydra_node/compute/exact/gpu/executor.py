@@ -133,15 +133,14 @@ class GpuExecutor(Executor):
 
     def _schedule(self, graph: Graph) -> _Schedule:
         if graph not in self._schedules:
-            plan = planner.plan(graph, encodings_of(self._frozen))
-            examples: dict[Kernel, ir.Launch] = {
-                self._addition(dtype, ALIGNMENT).kernel: _addition(dtype, ALIGNMENT) for dtype in DType
-            }
+            plan, target = planner.plan(graph, encodings_of(self._frozen)), self._runtime.target
+            additions = [_addition(dtype, ALIGNMENT) for dtype in DType]
+            examples: dict[Kernel, ir.Launch] = {render(each, target)[0].kernel: each for each in additions}
             calls: list[KernelCall] = []
             dependencies: list[list[int]] = []
             last_calls: list[int] = []  # of each launch
             for launch, earlier in zip(plan.launches, plan.placement.dependencies, strict=True):
-                for part, call in enumerate(render(launch, self._runtime.target)):
+                for part, call in enumerate(render(launch, target)):
                     dependencies.append([len(calls) - 1] if part else [last_calls[each] for each in earlier])
                     calls.append(call._replace(kernel=self._kernels.setdefault(call.kernel, call.kernel)))
                     examples.setdefault(call.kernel, launch)
@@ -203,13 +202,9 @@ class GpuExecutor(Executor):
         self._adder.follow(lane.queue)
         for span in spans:
             total, output = DeviceAddress(totals.memory, span.total), DeviceAddress(lane.arena, span.output)
-            call = self._addition(span.dtype, span.nbytes)
-            self._adder.launch(self._compiler.bind(call, [total, output, total]))
+            for call in render(_addition(span.dtype, span.nbytes), self._runtime.target):
+                self._adder.launch(self._compiler.bind(call, [total, output, total]))
         lane.queue.follow(self._adder)  # or its next run could overwrite the outputs
-
-    def _addition(self, dtype: DType, nbytes: int) -> KernelCall:
-        (call,) = render(_addition(dtype, nbytes), self._runtime.target)
-        return call
 
 
 class _Span(NamedTuple):

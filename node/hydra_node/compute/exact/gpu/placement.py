@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from hydra_node.compute.exact.execution import DeviceError
 from hydra_node.compute.exact.fused.instructions import ceil_div
 from hydra_node.compute.exact.fused.planner import Arena
 from hydra_node.compute.exact.gpu.launches import Buffer, BufferOrigin, Launch, read_by, written_by
@@ -48,8 +49,13 @@ def aligned(nbytes: int) -> int:
 
 
 def place(launches: Sequence[Launch]) -> Placement:
-    """Lay out the buffers of some launches, of which the temporary ones share memory, and order the launches."""
+    """Lay out the buffers of some launches, of which the temporary ones share memory, and order the launches.
+
+    Raises:
+        DeviceError: A launch reads a buffer too early, which no test of a single kernel would notice.
+    """
     uses = [(read_by(launch), written_by(launch)) for launch in launches]
+    _check_order(uses)
     last_use = {buffer: number for number, (read, written) in enumerate(uses) for buffer in (*read, *written)}
     # With the trained weights first, all graphs of a model have them in the same place, and need them copied only once.
     named = sorted(last_use, key=lambda buffer: (not buffer.name.startswith("state/"), buffer.name))
@@ -64,8 +70,8 @@ def place(launches: Sequence[Launch]) -> Placement:
         if buffer.origin is BufferOrigin.TEMPORARY:
             expiring[number + (_REST if buffer.nbytes <= _SMALL_BYTES else 0)].append(buffer)
     tenants, strands = _Tenants(), _Strands()
-    writers: dict[Buffer, list[int]] = defaultdict(list)
-    users: dict[Buffer, list[int]] = defaultdict(list)
+    writers: dict[Buffer, set[int]] = defaultdict(set)
+    users: dict[Buffer, set[int]] = defaultdict(set)
     predecessors: dict[Buffer, set[int]] = defaultdict(set)  # the users of what was in a buffer's memory before
     for number, (read, written) in enumerate(uses):
         for buffer in written:
@@ -77,13 +83,21 @@ def place(launches: Sequence[Launch]) -> Placement:
         needed = {each for buffer in read for each in writers[buffer]}
         strands.add(needed.union(*(predecessors[buffer] for buffer in written)))
         for buffer in (*read, *written):
-            users[buffer].append(number)
+            users[buffer] = strands.latest([*users[buffer], number])
         for buffer in written:
-            writers[buffer] = [*strands.latest([*writers[buffer], number])]
+            writers[buffer] = strands.latest([*writers[buffer], number])
         for buffer in expiring.pop(number, ()):
             arena.free(offsets[buffer])
     frozen = [buffer for buffer in named if buffer.origin is BufferOrigin.FROZEN]
     return Placement(offsets, arena.size, frozen, inputs, outputs, strands.dependencies)
+
+
+def _check_order(uses: Sequence[tuple[Sequence[Buffer], Sequence[Buffer]]]) -> None:
+    available: set[Buffer] = set()
+    for read, written in uses:
+        if any(buffer.origin is BufferOrigin.TEMPORARY and buffer not in available for buffer in read):
+            raise DeviceError("the plan for this model reads a result before it is computed", remedy="report this")
+        available.update(written)
 
 
 class _Tenants:

@@ -10,14 +10,17 @@ it again would read more than loading it. Exact arithmetic gives the same bits e
 the speed.
 """
 
-from collections import defaultdict
+import math
+from collections import OrderedDict, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from hydra_node.compute.exact.constants import BLOCK
+from hydra_node.compute.exact.execution import DeviceError
 from hydra_node.compute.exact.fused.instructions import OPCODES, ceil_div
 from hydra_node.compute.exact.gpu import launches as ir
 from hydra_node.compute.exact.gpu.access import Access
@@ -37,9 +40,12 @@ _MAX_LAZY_NODES = 32
 _MAX_LAZY_TENSORS = 4  # each stays in memory while a lazy node depends on it
 _MAX_STEPS = 64
 _MAX_SINKS = 8
+_MAX_CANDIDATES = 32  # of a node's readers or demands that a fusion considers, or planning would take quadratic time
 _MAX_REPEATED_NODES = 12
 _MAX_BROADCAST_NODES = 2
-_MAX_SCATTERED_ROWS = 1 << 16  # a thread takes them one after another
+# One thread takes these one after another, and must not freeze the screen.
+_MAX_SCATTERED_ROWS = 1 << 16
+_MAX_FOLDED_BLOCKS = 1 << 20
 _SLOW = {Operator.DIVIDE, Operator.SQRT, Operator.EXP, Operator.LOG, Operator.SIN, Operator.COS}
 _REDUCTIONS = {Operator.SUM: Operator.ADD, Operator.MAX: Operator.MAXIMUM}
 
@@ -63,7 +69,11 @@ class GpuPlan:
 
 
 def plan(graph: Graph, encodings: Mapping[str, Encoding]) -> GpuPlan:
-    """Translate a graph for a GPU. `encodings` says how each frozen input is stored, by name. No GPU is needed."""
+    """Translate a graph for a GPU. `encodings` says how each frozen input is stored, by name. No GPU is needed.
+
+    Raises:
+        DeviceError: The graph cannot run on a GPU.
+    """
     planner = _Planner(graph, encodings)
     planner.run()
     return GpuPlan(planner.launches, place(planner.launches))
@@ -90,11 +100,17 @@ class _Planner:
         self._cursor = 0
         self._stored: dict[int, Buffer] = {}  # by node
         self._computed: set[int] = set()  # the nodes of which some launch has computed all elements
-        self._readers: dict[int, list[int]] = defaultdict(list)  # the nodes that read a node without a demand
-        self._demands: dict[int, list[Demand]] = defaultdict(list)  # by the node whose values they need
+        self._written: set[Buffer] = set()  # by the fusions so far, which excludes the drafts
+        self._read_from_memory: set[int] = set()  # the operands of lookups, scatters and short reductions
+        # By node: its elementwise readers that are not yet computed, and the demands for it that are not yet met.
+        self._readers: dict[int, OrderedDict[int, None]] = defaultdict(OrderedDict)
+        self._demands: dict[int, OrderedDict[Demand, None]] = defaultdict(OrderedDict)
         self._due: dict[int, list[Demand]] = defaultdict(list)  # by the node at which they must be met
         self._packs: dict[View, Demand] = {}
         self._dots: dict[int, ir.Dot] = {}
+        for name, view in graph.outputs.items():
+            output = Buffer(4 * view.size, BufferOrigin.OUTPUT, name)
+            self._add(self._store(view, view.node, output, Access.in_order(view.size)))
         for index, node in enumerate(graph.nodes):
             if node.operator is not Operator.INPUT:
                 self._note_reads(index, node)
@@ -102,9 +118,6 @@ class _Planner:
                 self._stored[index] = Buffer(encoding.nbytes(node.size), BufferOrigin.FROZEN, node.name, encoding)
             else:
                 self._stored[index] = Buffer(4 * node.size, BufferOrigin.INPUT, node.name)
-        for name, view in graph.outputs.items():
-            output = Buffer(4 * view.size, BufferOrigin.OUTPUT, name)
-            self._add(self._store(view, view.node, output, Access.in_order(view.size)))
 
     def _note_reads(self, index: int, node: Node) -> None:
         if node.operator is Operator.MATMUL:
@@ -113,6 +126,8 @@ class _Planner:
                     self._packs[view] = self._add(_pack(view, index))
         elif node.operator in _REDUCTIONS and node.operands[0].shape[2] > _SHORT:
             (view,) = node.operands
+            if view.shape[2] > BLOCK * _MAX_FOLDED_BLOCKS:
+                raise DeviceError(f"the model has a sum of {view.shape[2]:,} terms, which is too long for a GPU")
             results = Buffer(4 * node.size * ceil_div(view.shape[2], BLOCK))
             opcode = OPCODES[_REDUCTIONS[node.operator], node.dtype]
             self._add(Demand(view, index, ir.Reduce(0, results, _is_transposed(view), opcode)))
@@ -121,12 +136,14 @@ class _Planner:
             for part in node.operands:
                 self._add(self._store(part, index, result, Access.of(offset, zip(part.shape, strides, strict=True))))
                 offset += part.shape[node.value] * strides[node.value]
-        else:
+        elif node.operator in ELEMENTWISE:
             for view in node.operands:
-                self._readers[view.node].append(index)
+                self._readers[view.node][index] = None
+        else:
+            self._read_from_memory.update(view.node for view in node.operands)
 
     def _add(self, demand: Demand) -> Demand:
-        self._demands[demand.view.node].append(demand)
+        self._demands[demand.view.node][demand] = None
         self._due[demand.due].append(demand)
         return demand
 
@@ -155,7 +172,7 @@ class _Planner:
             case Operator.MATMUL:
                 self._multiply(index, node)
             case Operator.CONCAT:
-                self._stored[index] = self._due[index][0].sink.buffer
+                self._stored[index] = self._due[index][-1].sink.buffer
             case Operator.SCATTER_ADD:
                 self._scatter(index, node)
             case Operator.SUM | Operator.MAX:
@@ -171,8 +188,8 @@ class _Planner:
         """Store an elementwise node now if its kernel would grow too long, or its operands stay in memory too long."""
         recipe = self._recipe(index)
         is_large = len(recipe.nodes) >= _MAX_LAZY_NODES or recipe.tensors >= _MAX_LAZY_TENSORS
-        uses = [*self._readers[index], *(demand.due for demand in self._demands[index])]
-        if uses and (is_large or (recipe.tensors > 1 and min(uses) > index + _NEAR)):
+        uses = [*islice(self._readers[index], 1), *(demand.due for demand in islice(self._demands[index], 1))]
+        if is_large or (recipe.tensors > 1 and min(uses, default=math.inf) > index + _NEAR):
             self._materialize(index)
 
     def _packed(self, matrix: View) -> Buffer:
@@ -228,12 +245,16 @@ class _Planner:
 
     def _meet(self, demand: Demand) -> None:
         if not demand.is_met:
-            demand.is_met = True
+            self._take(demand)
             draft = FusionDraft(demand.view.size)
             access = demand.access(demand.is_transposed)
             draft.adopt_tiling(*demand.tiling(demand.is_transposed))
             draft.attach(demand, self._value(draft, demand.view.node, access), demand.is_transposed)
             self._finish(draft)
+
+    def _take(self, demand: Demand) -> None:
+        demand.is_met = True
+        self._demands[demand.view.node].pop(demand, None)
 
     def _value(self, draft: FusionDraft, index: int, access: Access) -> int:
         """Return the number of the step that has a node's element `access` at each position, and add it if needed."""
@@ -281,7 +302,7 @@ class _Planner:
         (terms,) = node.operands
         opcode, depth = OPCODES[_REDUCTIONS[node.operator], node.dtype], terms.shape[2]
         if depth > _SHORT:
-            blocks = ir.Load(self._due[index][0].sink.buffer, access, node.dtype)
+            blocks = ir.Load(self._due[index][-1].sink.buffer, access, node.dtype)
             return ir.FoldedLoad(blocks, opcode, ceil_div(depth, BLOCK), node.size)
         start = access.then(Access.of(terms.offset, zip(terms.shape[:2], terms.strides[:2], strict=True)))
         return start and ir.FoldedLoad(self._load(terms.node, start), opcode, depth, terms.strides[2])
@@ -314,7 +335,10 @@ class _Planner:
                 if index not in self._stored:
                     self._compute_readers(draft, index, access)
 
-        self._computed.update(whole)
+        for index in whole.keys() - self._computed:
+            self._computed.add(index)
+            for view in self._nodes[index].operands:
+                self._readers[view.node].pop(index, None)
         stores: dict[int, Buffer] = {}
         for index in sorted(whole):
             if index not in self._stored and (index == draft.wanted or self._is_worth_storing(index, stores)):
@@ -322,28 +346,29 @@ class _Planner:
                 step = draft.values[index, whole[index]]
                 draft.sinks.append(ir.Store(step, stores[index], whole[index], self._nodes[index].dtype))
         self._stored |= stores
+        self._written.update(sink.buffer for sink in draft.sinks)
         if draft.sinks:
             self.launches.append(draft.fusion())
 
     def _meet_other_demands(self, draft: FusionDraft, index: int, access: Access) -> None:
         # Packing a node for the backward pass saves memory only if that spares keeping the node itself.
-        is_kept = index in self._stored or any(each > self._cursor + _NEAR for each in self._readers[index])
+        is_kept = index in self._stored or next(reversed(self._readers[index]), 0) > self._cursor + _NEAR
         is_input = self._nodes[index].operator is Operator.INPUT
-        for demand in self._demands[index]:
+        for demand in list(islice(self._demands[index], _MAX_CANDIDATES)):
             is_far = demand.due > self._cursor + _NEAR
-            if demand.is_met or len(draft.sinks) >= _MAX_SINKS or (is_far and is_kept and not is_input):
+            if len(draft.sinks) >= _MAX_SINKS or (is_far and is_kept and not is_input):
                 continue
             for is_transposed in demand.orientations:
                 if demand.access(is_transposed) == access and draft.adopt_tiling(*demand.tiling(is_transposed)):
-                    demand.is_met = True
+                    self._take(demand)
                     draft.attach(demand, draft.values[index, access], is_transposed)
                     break
 
     def _compute_readers(self, draft: FusionDraft, index: int, access: Access) -> None:
-        for reader in self._readers[index]:
+        for reader in list(islice(self._readers[index], _MAX_CANDIDATES)):
             node = self._nodes[reader]
             is_new = reader not in self._computed and reader <= self._cursor + _NEAR
-            reads = _operand_accesses(node, access) if is_new and node.operator in ELEMENTWISE else None
+            reads = _operand_accesses(node, access) if is_new else None
             is_aligned = reads is not None and node.size == draft.size and (index, access) in reads
             if is_aligned and self._is_within_reach(draft, reader, access, set()):
                 self._value(draft, reader, access)
@@ -360,9 +385,16 @@ class _Planner:
             return True
         if _is_shallow(node):
             fits = access == Access.in_order(node.size) and node.shape[1:] == (draft.rows, draft.columns)
-            return fits and all(self._is_independent(draft, view.node, set()) for view in node.operands)
+            return fits and all(self._can_pack_first(draft, view) for view in node.operands)
         reads = _operand_accesses(node, access) if node.operator in ELEMENTWISE and access.covers(node.size) else None
         return reads is not None and all(self._is_within_reach(draft, *read, added) for read in reads)
+
+    def _can_pack_first(self, draft: FusionDraft, matrix: View) -> bool:
+        """Return whether the packed form of a matrix can be in memory before a draft runs."""
+        demand = self._packs.get(matrix)
+        if demand and demand.is_met:  # perhaps by this draft, or by one that waits for it
+            return demand.sink.buffer in self._written
+        return self._is_independent(draft, matrix.node, set())
 
     def _is_independent(self, draft: FusionDraft, index: int, seen: set[int]) -> bool:
         """Return whether a node can be computed now, by a launch before the draft that repeats none of its work."""
@@ -375,10 +407,9 @@ class _Planner:
         return all(self._is_independent(draft, view.node, seen) for view in node.operands)
 
     def _is_worth_storing(self, index: int, also_stored: Collection[int]) -> bool:
-        waiting = [self._nodes[each].operator for each in self._readers[index] if each not in self._computed]
-        if any(operator not in ELEMENTWISE for operator in waiting):
+        if index in self._read_from_memory:
             return True
-        is_needed = bool(waiting) or not all(demand.is_met for demand in self._demands[index])
+        is_needed = bool(self._readers[index] or self._demands[index])
         return is_needed and bool(self._nodes[index].operands) and not self._recipe(index, also_stored).is_cheap
 
 

@@ -22,6 +22,7 @@ LANES = 4
 """The adjacent elements that a thread can read or write with one instruction."""
 _STAGE_BYTES = 4 * (BLOCK * 68 + THREADS)  # STAGE_WORDS in common.h
 _MAX_EARLY_LOADS = 4  # whose values for all passes fit the registers at once
+_PRODUCTS_PER_STEP = 64  # multiply-adds that take about as long as a step at one position
 _SCATTER_THREADS = 1 << 15  # each scans the whole index, so more of them than run at once would only add work
 
 
@@ -32,7 +33,14 @@ def render(launch: ir.Launch, target: GpuTarget) -> list[KernelCall]:
             return products.render_product(launch, products.fastest_tile(launch, target), target)
         case ir.ScatterAdd():
             return [_render_scatter(launch)]
-    return [_FusionRenderer(launch).render()]
+    whole = _FusionRenderer(launch).render()
+    work = len(launch.sinks) + sum(step.count if isinstance(step, ir.FoldedLoad) else 1 for step in launch.steps)
+    positions = BLOCK * BLOCK if launch.tiling else THREADS * LANES
+    most = max(target.processors, target.launch_products // (_PRODUCTS_PER_STEP * work * positions))
+    return [
+        whole._replace(numbers=[first, *whole.numbers[1:]], groups=min(most, whole.groups - first))
+        for first in range(0, whole.groups, most)
+    ]
 
 
 class _Spacing(enum.Enum):
@@ -73,6 +81,7 @@ class _FusionRenderer:
 
     def render(self) -> KernelCall:
         fusion, text = self._fusion, self._text
+        self._lines.append(f"uint group = GROUP + {text.number(0)};")  # a long fusion takes several launches
         groups = self._find_tile(fusion.tiling) if fusion.tiling else self._find_positions()
         self._lines += [f"int v{number}[{self._passes * self._lanes}];" for number in range(len(fusion.steps))]
         loads = [(f"v{number}", step) for number, step in enumerate(fusion.steps) if isinstance(step, ir.Load)]
@@ -120,15 +129,15 @@ class _FusionRenderer:
         text, down, across = self._text, ceil_div(tiling.rows, BLOCK), ceil_div(tiling.columns, BLOCK)
         self._lines += [
             "SHARED(stage, STAGE_WORDS);",
-            f"uint band = {text.divide('GROUP', across)}, batch = {text.divide('band', down)};",
-            f"uint top = band - batch * {text.number(down)}, left = GROUP - band * {text.number(across)};",
+            f"uint band = {text.divide('group', across)}, batch = {text.divide('band', down)};",
+            f"uint top = band - batch * {text.number(down)}, left = group - band * {text.number(across)};",
             f"Tile t = {{{', '.join(map(text.number, tiling))}, batch, 64 * top, 64 * left}};",
         ]
         return tiling.batch * down * across
 
     def _find_positions(self) -> int:
         self._lines += [
-            f"uint first = (GROUP * {THREADS} + THREAD) * {self._lanes};",
+            f"uint first = (group * {THREADS} + THREAD) * {self._lanes};",
             f"if (first >= {self._text.number(self._fusion.size)}) return;",
         ]
         return ceil_div(self._fusion.size, THREADS * self._lanes)

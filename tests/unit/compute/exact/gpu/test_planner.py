@@ -1,14 +1,17 @@
 """A GPU's plan gives the CPU's bits in every order that it allows, and moves few bytes. No driver is needed."""
 
 import random
+from unittest import mock
 
 import numpy as np
 import pytest
 
 from hydra_node.compute.exact.backends import executor
-from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
+from hydra_node.compute.exact.builder import Builder, ValueKind, concat, matmul
+from hydra_node.compute.exact.execution import DeviceError
 from hydra_node.compute.exact.gpu import emulation, placement, planner
 from hydra_node.compute.exact.gpu import launches as ir
+from hydra_node.compute.exact.gpu.drafts import Demand
 from hydra_node.compute.exact.gpu.miniature import Miniature
 from hydra_node.compute.exact.gpu.renderer import render
 from hydra_node.compute.exact.gpu.source import GpuTarget
@@ -123,3 +126,55 @@ def test_a_long_product_is_cut_into_short_launches():
     (whole,) = render(product, TARGET)
     parts = render(product, TARGET._replace(launch_products=4096**3 // 16))
     assert len(parts) == 16 and sum(part.groups for part in parts) == whole.groups
+
+
+def test_a_product_is_not_fused_with_the_packing_of_its_own_operand():
+    builder = Builder()
+    x, a, c, w = (builder.input(name, ValueKind.FLOAT, (1, 64, 64)) for name in "xacw")
+    z = x + matmul(a, c)
+    graph = builder.finish({"sums": z.sum([2]), "result": z + matmul(x, w)})
+    numbers = np.random.default_rng(SEED)
+    inputs = {name: numbers.standard_normal((1, 64, 64), np.float32) for name in graph.inputs}
+    assert_plan_gives_the_bits_of_the_cpu(graph, inputs, {})
+
+
+def test_launches_that_read_what_nothing_has_written_are_refused():
+    graph, _, frozen = product_graph()
+    with pytest.raises(DeviceError, match="before it is computed"):
+        placement.place(planner.plan(graph, encodings_of(frozen)).launches[1:])
+
+
+def test_the_work_of_planning_grows_with_the_readers_of_a_node_and_not_with_their_square():
+    def comparisons(count):
+        builder = Builder()
+        values = builder.input("values", ValueKind.FLOAT, (count + 1,))
+        graph = builder.finish({"result": concat([values.narrow(0, at, 2) for at in range(count)], 0)})
+        with mock.patch.object(Demand, "access", autospec=True, side_effect=Demand.access) as access:
+            planner.plan(graph, {})
+        return access.call_count
+
+    assert comparisons(400) < 2.5 * comparisons(200)
+
+
+def test_a_miniature_of_many_permutations_is_small():
+    builder = Builder()
+    values = builder.input("values", ValueKind.FLOAT, (1 << 24,))
+    for shape in [(8,) * 8, (4, 8, 8, 8, 8, 8, 8, 16), (2, 8, 8, 8, 8, 8, 8, 32)]:
+        values = values.reshape(shape).permute(range(7, -1, -1)).contiguous()
+    for launch in planner.plan(builder.finish({"result": values}), {}).launches:
+        assert all(len(step.access.runs) <= 8 for step in launch.steps if isinstance(step, ir.Load))
+        assert ir.traffic_bytes(Miniature().of(launch)) < 1 << 20
+
+
+def test_a_long_fusion_is_cut_into_short_launches_and_an_endless_sum_is_refused():
+    def plan_of_sum(length):
+        builder = Builder()
+        terms = builder.input("values", ValueKind.FLOAT, (1,)).expand((length,))
+        return planner.plan(builder.finish({"result": terms.sum([0])}), {})
+
+    first, _ = plan_of_sum(1 << 24).launches
+    (whole,) = render(first, TARGET._replace(launch_products=1 << 50))
+    parts = render(first, TARGET._replace(launch_products=1 << 34))
+    assert len(parts) > 4 and sum(part.groups for part in parts) == whole.groups
+    with pytest.raises(DeviceError, match="too long"):
+        plan_of_sum(2**31 - 1)
