@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from hydra_node.datasets.exporting.card import markdown_cell
 from hydra_node.evaluation.metrics import Metric, Verdict
 from hydra_node.evaluation.results import MIN_ROWS, Outcome, Slice, SliceKind
@@ -54,15 +56,23 @@ def format_for_terminal(outcome: Outcome) -> str:
 
 
 def format_for_card(outcome: Outcome | None) -> str:
-    """Format a model's results on a test set as a Markdown section of its model card, or return "" without results."""
+    """Format a model's results on a test set as a Markdown section of its model card, or return "" without results.
+
+    A card is handed on, so it omits groups and subgroups of fewer than `MIN_ROWS` rows, which describe single people.
+    """
     if outcome is None:
         return ""
+    public = [each for each in outcome.slices if each.kind is SliceKind.CLASS or each.rows >= MIN_ROWS]
+    hidden = len(outcome.slices) - len(public)
+    outcome = replace(outcome, slices=public)
     lines = ["", "## Results by group", "Measured on a test set that is not part of the job, with 95% intervals.", ""]
     lines += [f"- {markdown_cell(each, limit=None)}" for each in (*headline(outcome).splitlines(), *_findings(outcome))]
     for section in sections(outcome):
         header, *rows = _cells(outcome, section)
         lines.append("")
         lines += [f"| {' | '.join(map(markdown_cell, row))} |" for row in (header, ["---"] * len(header), *rows)]
+    if hidden:
+        lines += ["", f"Groups left out for privacy: {hidden:,} with fewer than {MIN_ROWS} rows."]
     return "\n".join(lines) + "\n"
 
 

@@ -9,7 +9,8 @@ from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction
 MIN_ROWS = 10
 """The fewest test rows that a class or group needs in order to be named as a model's worst.
 
-Smaller ones are still listed. Among many tiny groups, one would always be the worst by chance.
+Among many tiny groups, one would always be the worst by chance. The sponsor still sees them, but a model card does not
+list them.
 """
 
 

@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
@@ -10,7 +11,7 @@ from hydra_node.evaluation import groups, outcome_text
 from hydra_node.evaluation.comparison import count_confusions
 from hydra_node.evaluation.holdout import HoldoutRows
 from hydra_node.evaluation.metrics import Metric, Prediction, Verdict
-from hydra_node.evaluation.results import Outcome
+from hydra_node.evaluation.results import Outcome, SliceKind
 from hydra_node.evaluation.statistics import score_slices
 from hydra_node.roles.sponsor.jobs import records
 from tests.support.scores import summarize
@@ -50,6 +51,19 @@ def test_a_card_renders_no_markup_of_a_class():
     outcome = Outcome(job=1, model="job 1", test="t", metric=Metric.ACCURACY, overall=overall, slices=slices)
     card = outcome_text.format_for_card(outcome)
     assert "=<img" not in card and "\n# a" not in card and "| 10 | 100.0% | 72.2% to 100.0% |" in card
+
+
+@pytest.mark.parametrize("kind", [SliceKind.GROUP, SliceKind.SUBGROUP])
+def test_a_card_names_no_group_of_very_few_rows(kind):
+    overall, large, tiny = summarize("a" * 10 + "b" * 9, [1] * 19, [0] * 19)
+    slices = [replace(large, name="village=north", kind=kind), replace(tiny, name="village=lake", kind=kind)]
+    assert tiny.rows == 9 and tiny.change.verdict is Verdict.BETTER  # so that the findings would name it too
+    outcome = Outcome(
+        job=2, model="job 2", reference="job 1", test="t", metric=Metric.ACCURACY, overall=overall, slices=slices
+    )
+    card = outcome_text.format_for_card(outcome)
+    assert "| village=north | 10 |" in card and "lake" not in card and "1 with fewer than 10 rows" in card
+    assert "village=lake" in outcome_text.format_for_terminal(outcome)
 
 
 def test_a_damaged_outcome_cannot_fail_an_export(tmp_path, caplog):

@@ -129,7 +129,10 @@ def test_a_job_on_speech_needs_no_model_and_its_errors_are_reported_by_speaker(w
     request = JobRequest(data=root / "a.json", training=training)
 
     client.train_locally(request, root / "out")
-    card = outcome_text.format_for_card(client.evaluate(root / "out", test=root / "b.json")[0])
+    [outcome] = client.evaluate(root / "out", test=root / "b.json")
+    assert "speaker=bo" not in outcome_text.format_for_card(outcome)  # who has a single clip
+    monkeypatch.setattr(outcome_text, "MIN_ROWS", 1)
+    card = outcome_text.format_for_card(outcome)
     assert re.search(r"\| character error \|.*\| word error \|.*\| speaker=bo \| 1 \| [\d.]+% ", card, re.DOTALL)
 
 
