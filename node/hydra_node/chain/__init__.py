@@ -9,7 +9,7 @@ Start at `contracts.client`, whose `connect` returns typed access to the contrac
 - `abi` converts between the EVM's bytes and the Python types in `bindings` and `enums`.
 - `rpc` is the connection on which all of these rest. It retries, fails over, and never reads older state.
 - `deployment` is the file with the contracts' addresses, and `frozen_abi` lists what works across releases. `amounts`,
-  `addresses`, `finality` and `preload` are small utilities.
+  `abc_caches`, `addresses`, `finality` and `preload` are small utilities.
 
 This package may import only `system` and `errors`, and loads web3.py on first use. See docs/explanation/chain.md.
 """

@@ -15,6 +15,8 @@ import sys
 from types import SimpleNamespace
 from typing import Any
 
+import hydra_node.chain.abc_caches  # noqa: F401  protects web3.py from the import of pyarrow
+
 _BLS_CURVE_ORDER = 0x73EDA753299D7D483339D80809A1D80553BDA402FFFE5BFEFFFFFFFF00000001
 _PY_ECC_RECURSION_LIMIT = 100_000
 _DEFAULT_RECURSION_LIMIT = 1000

@@ -62,3 +62,19 @@ def test_reading_a_chain_imports_neither_web3_nor_eth_account() -> None:
         "assert not {'web3', 'eth_account'} & sys.modules.keys()",
         "assert rpc.w3.eth and 'web3' in sys.modules",
     )
+
+
+SWITCH_THREADS = """
+import sys
+from collections.abc import Mapping
+asked = []
+def ask(frame, event, function):  # as another thread may, between the class's creation and that of its cache
+    if event == "c_call" and function.__name__ == "_abc_init" and frame.f_locals["name"] == "MapScalar":
+        asked.append(isinstance(b"", Mapping))
+sys.setprofile(ask)
+"""
+
+
+@pytest.mark.parametrize("imports", ["hydra_node.chain.abc_caches, pyarrow", "pyarrow, hydra_node.chain.abc_caches"])
+def test_bytes_do_not_stay_a_mapping_after_pyarrow_is_imported(imports: str) -> None:
+    run(SWITCH_THREADS, f"import {imports}", "assert asked and not isinstance(b'', Mapping)")
