@@ -79,7 +79,9 @@ def step_of(graph, inputs, count):
     return [GraphRun(graph, inputs | {"values": inputs["values"] * np.float32(1.7**n)}, totals) for n in range(count)]
 
 
-@pytest.mark.parametrize("capability", [75, 80, 86, 89, 90, 100, 120])
+@pytest.mark.parametrize(
+    "capability", [75, 86, 90, 120, *(pytest.param(each, marks=pytest.mark.slow) for each in (80, 89, 100))]
+)
 def test_the_kernels_compile_for_each_generation_of_nvidia_cards(capability):
     from hydra_node.compute.exact.gpu import cuda
 

@@ -33,6 +33,7 @@ def test_throughput_excludes_warm_up(monkeypatch: pytest.MonkeyPatch) -> None:
         """A model that computes 1000 samples/s after a 10 s warm-up."""
 
         program = digits_program()
+        device = "cpu"
         _waits = 10.0
 
         def cpu_seconds(self) -> float:
