@@ -11,7 +11,7 @@ work on the columns of many rows at once; see the package `batches`.
    `row_flags` finds rows that are marked as unfit, `pixel_scale` chooses the divisor of pixels, and `descriptions`
    tells the user how each column is read.
 3. `values` and `conversations` convert the cells. Before rows are published, `personal_data` searches them, and
-   `geotags` removes the GPS position from photos.
+   `photo_metadata` removes positions, names and serial numbers from photos.
 """
 
 from collections.abc import Callable

@@ -32,9 +32,9 @@ from hydra_node.datasets.readers import (
     column_checks,
     column_roles,
     descriptions,
-    geotags,
     labels,
     personal_data,
+    photo_metadata,
     pixel_scale,
     values,
 )
@@ -75,7 +75,7 @@ def open_table(
         options: Overrides for what is otherwise inferred.
         report: Receives progress and a description of what was read or left out.
         publishes: Whether the rows will leave this machine. Then `options.personal_data` applies, and photos lose their
-            GPS position.
+            metadata, such as the GPS position and their owner's name.
         pseudonyms: Replaces the name of each recording's speaker. Without it, the names are read as they are.
 
     Raises:
@@ -127,7 +127,7 @@ class Table:
         self._screening: PersonalDataScan | None = None  # None if there is nothing left to decide
         self._sample = Reservoir()
         self._left_out: set[int] = set()  # the numbers of rows among those that `_selection` leaves
-        self._located_photos = 0
+        self._cleaned_photos = 0
         self._optional: set[str] = set()  # the columns that --drop can omit: none, if other data decides them
 
     def scan(self) -> None:
@@ -421,8 +421,9 @@ class Table:
             skipped += len(batch) - len(kept)
         if skipped:
             self.report(f"left out {skipped:,} row(s) without a label")
-        if self._located_photos:
-            self.report(f"removed the GPS position from {self._located_photos:,} photo(s); your files are unchanged")
+        if self._cleaned_photos:
+            photos = f"{self._cleaned_photos:,} photo(s)"
+            self.report(f"removed metadata such as positions and names from {photos}; your files are unchanged")
 
     def lineage_of(self, places: Iterable[str]) -> Lineage:
         """Return who gave some of the rows and on what terms. `places` are those rows' locations, as `rows` yields
@@ -506,17 +507,17 @@ class Table:
             raise _invalid(where, name, "the name is not valid Unicode")
         self.profiles[name] = self._new_profile(name)
 
-    def _without_position(self, cell: Any) -> Any:
-        """Return a cell whose photos, at any depth, have no GPS position. Raises ValueError."""
+    def _without_metadata(self, cell: Any) -> Any:
+        """Return a cell whose photos, at any depth, have no personal metadata. Raises ValueError."""
         if isinstance(cell, dict):
-            return {name: self._without_position(each) for name, each in cell.items()}
+            return {name: self._without_metadata(each) for name, each in cell.items()}
         if isinstance(cell, list):
-            return list(map(self._without_position, cell))
+            return list(map(self._without_metadata, cell))
         if not isinstance(cell, bytes):
             return cell
-        cleaned = geotags.remove(cell)
+        cleaned = photo_metadata.remove(cell)
         if cleaned != cell:
-            self._located_photos += 1
+            self._cleaned_photos += 1
         return cleaned
 
     def _converter(self, name: str, column: Column) -> Callable[[Any], Any]:
@@ -526,7 +527,7 @@ class Table:
 
     def _prepared(self, cell: Any, name: str, column: Column) -> Any:
         if self._publishes and (column.kind == "image" or column.role == "unused"):
-            return self._without_position(cell)
+            return self._without_metadata(cell)
         if cell is not None and column.kind == "category" and column.shape and column.role != "label":
             return self.profiles[name].usual_spelling(values.to_name(cell))  # a campaign takes new names as they come
         if cell is None and column.kind == "text" and column.role != "unused":
