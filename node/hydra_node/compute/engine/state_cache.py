@@ -7,7 +7,8 @@ An entry is encrypted with that key, and its file is named after a hash of the k
 means that nobody who lacks the sample can read the entry, so erasing a withdrawn recording needs no search here.
 
 The key of what a GPU has computed also covers the card's name. A card that proves wrong thus leaves nothing behind that
-the CPU or another card would read.
+the CPU or another card would read. A card computes an entry twice, or a bit that has flipped once would be signed in
+every later pass.
 """
 
 import contextlib
@@ -31,6 +32,7 @@ from hydra_node.compute.engine.frozen_stage import MAX_STATE_ELEMENTS, Stages, s
 from hydra_node.compute.exact.devices import is_gpu
 from hydra_node.compute.exact.execution import Executor, GraphRun, zero_totals
 from hydra_node.compute.exact.graph import VERSION, Array, Graph, Operator
+from hydra_node.compute.exact.guard import GuardedExecutor
 from hydra_node.compute.exact.weights import Frozen, encoding_of, stored_array
 from hydra_node.system import filesystem
 
@@ -56,6 +58,7 @@ class StateCache:
 
     Attributes:
         missed_seconds: The time that computing the missing entries has taken so far.
+        is_full: Whether an entry has been turned away for lack of room.
     """
 
     def __init__(self, folder: Path, max_bytes: int = MAX_BYTES) -> None:
@@ -63,6 +66,7 @@ class StateCache:
         self._max_bytes = max_bytes
         self._room: float | None = None
         self.missed_seconds = 0.0
+        self.is_full = False
 
     def get(self, key: bytes) -> dict[str, Array] | None:
         """Return the flat arrays that were stored under `key`, or None if they are missing or damaged."""
@@ -84,9 +88,12 @@ class StateCache:
             if _disk_bytes(len(content)) <= self._room:
                 self._file(key).write_bytes(content)  # a write that is cut short counts as damage
                 self._room -= _disk_bytes(len(content))
+            else:
+                self.is_full = True
         except OSError as error:
             _log.warning("cannot keep the frozen layers' results in %s, so training is slower: %s", self._folder, error)
             self._room = 0
+            self.is_full = True
 
     def _file(self, key: bytes) -> Path:
         return self._folder / blake3(key).hexdigest(16)
@@ -176,12 +183,20 @@ class CachingExecutor(Executor):
             else:
                 states = dict(missing.setdefault(key, GraphRun(frozen, inputs, zero_totals(frozen))).totals)
             rests.append(GraphRun(rest, {**inputs, **states}, totals))
-        started = time.monotonic()
-        accumulate(list(missing.values()))
-        self._cache.missed_seconds += time.monotonic() - started
-        for key, run in missing.items():
-            self._cache.put(key, run.totals)
+        self._compute_and_keep(missing, accumulate)
         return rests
+
+    def _compute_and_keep(self, missing: Mapping[bytes, GraphRun], accumulate: _Accumulate) -> None:
+        is_kept = not self._cache.is_full  # otherwise a card would do the work twice in every pass, for nothing
+        started = time.monotonic()
+        with contextlib.ExitStack() as contexts:
+            if is_kept and isinstance(self.inner, GuardedExecutor):
+                contexts.enter_context(self.inner.repeating_all())
+            accumulate(list(missing.values()))
+        self._cache.missed_seconds += time.monotonic() - started
+        if is_kept:
+            for key, run in missing.items():
+                self._cache.put(key, run.totals)
 
     def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
         inputs = {name: stored_array(each) for name, each in arrays.items() if name not in self._frozen}

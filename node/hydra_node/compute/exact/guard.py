@@ -112,10 +112,21 @@ class GuardedExecutor(Executor):
             self._is_on_cpu = was_on_cpu
             self._name_device()
 
+    @contextmanager
+    def repeating_all(self) -> Iterator[None]:
+        """Return a context in which a card computes every run twice, for results that are used many times."""
+        for card in self._cards:
+            card.repeats_all = True
+        try:
+            yield
+        finally:
+            for card in self._cards:
+                card.repeats_all = False
+
     def reject_cards(self, error: DeviceError) -> None:
         """Give up all cards, because of an `error` in their joint result that the caller has found."""
         for card in self._cards:
-            card.fault = CardFault.of(card.name, error)
+            card.record(error)
         self._drop_faulty_cards()
 
     def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
@@ -158,7 +169,8 @@ class GuardedExecutor(Executor):
         self._cards = [card for card in self._cards if not card.fault]
         self.device_bytes = sum(card.nbytes for card in self._cards)
         self._name_device()
-        for fault in faults:
+        # A wrong bit comes first, because `on_fault` may raise an error and never hear of the others.
+        for fault in sorted(faults, key=lambda each: not each.is_wrong):
             self._on_fault(fault)
 
     def _name_device(self) -> None:
@@ -170,11 +182,13 @@ class _RepeatingCard:
 
     Attributes:
         fault: Why it must be given up, once `compute` has raised DeviceError.
+        repeats_all: Whether it computes every run twice for now.
     """
 
     def __init__(self, name: str, create: Callable[[str], Executor]) -> None:
         self.name = name
         self.fault: CardFault | None = None
+        self.repeats_all = False
         self._create = create
         self._executor: Executor | None = None
         self._known_graphs = WeakSet[Graph]()
@@ -192,24 +206,34 @@ class _RepeatingCard:
             if self._executor:
                 self._executor.release()
         except DeviceError as error:  # a card that is lost cannot free anything either
-            self.fault = self.fault or CardFault.of(self.name, error)
+            self.record(error)
+
+    def record(self, error: DeviceError) -> None:
+        """Make an error the card's `fault`, unless it has one that is as grave."""
+        fault = CardFault.of(self.name, error)
+        if self.fault is None or (fault.is_wrong and not self.fault.is_wrong):
+            self.fault = fault
 
     def compute(self, runs: Sequence[GraphRun], spare_bytes: int | None) -> None:
         """Add the outputs of `runs` to their totals, in order if `spare_bytes` is None. An error may leave some."""
+        if self.fault:  # one of several cards is offered more work until the others have finished theirs
+            raise DeviceError(self.fault.reason)
         try:
             executor = self._executor = self._executor or self._create(self.name)
+            if self.repeats_all:
+                self._known_graphs.update(run.graph for run in runs)
+                _run_all_twice(executor, runs, spare_bytes)
+                return
             start = 0
             # The runs between two repeated ones go to the card together, which keeps their totals there.
             for stop in [*(index for index, run in enumerate(runs) if self._is_drawn(run.graph)), len(runs)]:
-                if start < stop and spare_bytes is None:
-                    executor.accumulate_in_order(runs[start:stop])
-                elif start < stop:
-                    executor.accumulate_each(runs[start:stop], spare_bytes or 0)
+                if start < stop:
+                    _run_all(executor, runs[start:stop], spare_bytes)
                 if stop < len(runs):
                     _run_twice(executor, runs[stop])
                 start = stop + 1
         except DeviceError as error:
-            self.fault = CardFault.of(self.name, error)
+            self.record(error)
             raise
 
     def _is_drawn(self, graph: Graph) -> bool:
@@ -218,12 +242,32 @@ class _RepeatingCard:
         return is_new or _random.random() < REPEATED_SHARE
 
 
+def _run_all(executor: Executor, runs: Sequence[GraphRun], spare_bytes: int | None) -> None:
+    if spare_bytes is None:
+        executor.accumulate_in_order(runs)
+    else:
+        executor.accumulate_each(runs, spare_bytes)
+
+
+def _run_all_twice(executor: Executor, runs: Sequence[GraphRun], spare_bytes: int | None) -> None:
+    owners = {id(run.totals): run for run in runs}  # runs in order may share their totals
+    repeated = {key: _copy_totals(run) for key, run in owners.items()}
+    _run_all(executor, runs, spare_bytes)
+    _run_all(executor, [run._replace(totals=repeated[id(run.totals)]) for run in runs], spare_bytes)
+    for key, run in owners.items():
+        _require_same_bits(run.totals, repeated[key])
+
+
 def _run_twice(executor: Executor, run: GraphRun) -> None:
     repeated = _copy_totals(run)
     # Two calls, so that the inputs and the totals also travel twice.
     executor.accumulate(*run)
     executor.accumulate(run.graph, run.inputs, repeated)
-    if not all(np.array_equal(run.totals[name].view(np.int32), each.view(np.int32)) for name, each in repeated.items()):
+    _require_same_bits(run.totals, repeated)
+
+
+def _require_same_bits(totals: Mapping[str, Array], repeated: Mapping[str, Array]) -> None:
+    if not all(np.array_equal(totals[name].view(np.int32), each.view(np.int32)) for name, each in repeated.items()):
         raise wrong_result("it gave two different results for the same micro-batch")
 
 

@@ -59,11 +59,13 @@ class RoundedStates(nn.Module):
 def test_the_frozen_layers_results_of_a_card_that_proves_wrong_are_never_read(monkeypatch, tmp_path):
     job = trace_program(RoundedStates(), classifier_feeds((6,), 3), micro_batch=1)
     expected = result_digest(FlatModel.of(job).gradient(BATCH))
-    good, bad = FakeCard(), FakeCard("flipped bit", healthy_runs=3)  # in a run that is not repeated
+    good, bad = FakeCard(), FakeCard("always wrong")  # which no repetition reveals
     fake_cards.install(monkeypatch.setattr, good, bad)
     model = FlatModel.of(job, "cuda:0", states=StateCache(tmp_path))
     assert result_digest(model.gradient(BATCH)) == result_digest(model.gradient(BATCH)) == expected
-    assert good.calls == [39, 39, 40], "the frozen layers run once, and the runs of each half go to the card together"
+    assert good.calls == [40, 40, 39, 40], (
+        "only the first pass runs the frozen layers, and each half's runs go together"
+    )
 
     accumulate = fake_cards.FakeExecutor._accumulate
 
@@ -74,8 +76,28 @@ def test_the_frozen_layers_results_of_a_card_that_proves_wrong_are_never_read(mo
 
     monkeypatch.setattr(fake_cards.FakeExecutor, "_accumulate", fail_in_the_head)
     model = FlatModel.of(job, "cuda:1", states=StateCache(tmp_path))
-    assert result_digest(model.gradient(BATCH)) == expected and bad.runs == 41
+    assert result_digest(model.gradient(BATCH)) == expected and bad.runs == 80
     assert result_digest(FlatModel.of(job, states=StateCache(tmp_path)).gradient(BATCH)) == expected
+
+
+@pytest.mark.parametrize("device", ["cuda:0", "cuda:0,cuda:1"])
+def test_a_bit_that_flips_once_in_the_frozen_layers_is_not_kept(monkeypatch, tmp_path, device):
+    job = trace_program(RoundedStates(), classifier_feeds((6,), 3), micro_batch=1)
+    expected = result_digest(FlatModel.of(job).gradient(BATCH))
+    fake_cards.install(monkeypatch.setattr, FakeCard("flipped bit", healthy_runs=3), FakeCard())
+    model = FlatModel.of(job, device, states=StateCache(tmp_path))
+    assert result_digest(model.gradient(BATCH)) == result_digest(model.gradient(BATCH)) == expected
+    assert [fault.card for fault in devices.wrong_cards()] == ["cuda:0"]
+
+
+def test_frozen_layers_whose_results_a_full_cache_cannot_keep_run_only_once(monkeypatch, tmp_path):
+    job = trace_program(RoundedStates(), classifier_feeds((6,), 3), micro_batch=1)
+    fake_cards.install(monkeypatch.setattr, card := FakeCard())
+    model = FlatModel.of(job, "cuda:0", states=StateCache(tmp_path, max_bytes=0))
+    model.gradient(BATCH)
+    card.calls.clear()
+    model.gradient(BATCH)
+    assert card.calls == [40, 40]
 
 
 def test_auto_leaves_a_tiny_job_on_the_cpu(monkeypatch):

@@ -126,6 +126,36 @@ def test_the_other_card_takes_over(monkeypatch, fault):
     assert runner.device == "cuda:1"
 
 
+def test_a_card_that_has_proved_wrong_computes_no_more_and_stays_wrong():
+    fake = FakeCard("wrong kernel")
+    card = guard._RepeatingCard("cuda:0", lambda name: fake_cards.FakeExecutor({}, name, fake))
+    runs = [GraphRun(GRAPH, {"values": np.ones(6, np.float32)}, zero_totals(GRAPH))]
+    with pytest.raises(WrongResultError):
+        card.compute(runs, None)
+    fake.fault = "lost device"
+    with pytest.raises(DeviceError):  # as one of several cards, it is offered the portions that are still waiting
+        card.compute(runs, None)
+    assert fake.runs == 1 and card.fault.is_wrong
+
+
+def test_a_caller_that_hears_of_one_fault_only_hears_of_the_wrong_bit(monkeypatch):
+    both_busy = threading.Barrier(2, timeout=30)
+    accumulate = fake_cards.FakeExecutor._accumulate
+
+    def meet(self, *arguments):
+        if not self._card.runs:
+            both_busy.wait()
+        accumulate(self, *arguments)
+
+    def refuse(fault):
+        raise DeviceError(str(fault))
+
+    fake_cards.install(monkeypatch.setattr, FakeCard("lost device"), FakeCard("wrong kernel"))
+    monkeypatch.setattr(fake_cards.FakeExecutor, "_accumulate", meet)
+    with pytest.raises(DeviceError, match="cuda:1: a kernel's result differs"):
+        summed(devices.tested_executor({}, "auto", on_fault=refuse))
+
+
 def test_a_caller_may_end_the_call_instead_of_waiting_for_the_cpu(monkeypatch):
     def refuse(fault):
         raise DeviceError(str(fault))
