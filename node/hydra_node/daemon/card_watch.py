@@ -43,26 +43,56 @@ class _WatchedCard:
     meter: CardMeter | None
     load: LastingLoad = field(default_factory=lambda: LastingLoad(BUSY_CARD_SECONDS))
 
+    @property
+    def may_be_used(self) -> bool:
+        """Whether a job may compute on the card. A job tests its cards itself, and a fault may have passed by then."""
+        return not self.report.fault or (self.report.may_recover and self.meter is not None)
+
+
+async def _tested_cards(device: str) -> list[_WatchedCard]:
+    """Survey the cards that a `device` selects, and keep all jobs of this process off those that compute wrongly."""
+    reports = await graphics_cards.survey(device)
+    if not reports:
+        return []
+    from hydra_node.compute.exact import devices
+    from hydra_node.compute.exact.guard import CardFault
+
+    for report in reports:
+        if report.is_wrong:
+            devices.report_fault(CardFault(report.name, report.fault, is_wrong=True))
+    for fault in devices.wrong_cards():  # the survey's sandbox knows nothing of earlier faults
+        reports = [
+            each._replace(fault=fault.reason, is_wrong=True) if each.name == fault.card else each for each in reports
+        ]
+    return [_WatchedCard(each, CardMeter(each.uuid) if each.uuid else None) for each in reports]
+
 
 class CardWatch:
-    """Keeps the state of a trainer's graphics cards: their tests, their faults during jobs, and their other users.
-
-    Attributes:
-        surveyed: The value of the setting `device` whose cards were last tested, or "" before the first test.
-    """
+    """Keeps the state of a trainer's graphics cards: their tests, their faults during jobs, and their other users."""
 
     def __init__(self) -> None:
-        self.surveyed = ""
+        self._surveyed = ""  # the value of the setting `device` whose cards were last tested
+        self._has_new_job = False
         self._cards: list[_WatchedCard] = []
         self._faults: dict[str, str] = {}
         self._measured_at: float | None = None
 
+    async def keep_tested(self, device: str) -> None:
+        """Test the cards if the setting `device` has changed, and after `begin_job` those whose fault may pass."""
+        has_new_job, self._has_new_job = self._has_new_job, False
+        doubtful = [card.report.name for card in self._cards if card.report.may_recover and not card.load.is_busy]
+        is_driver_doubtful = "cuda" in doubtful  # which has then listed no card
+        if device != self._surveyed or (has_new_job and is_driver_doubtful):
+            await self.survey(device)
+        elif has_new_job and doubtful:
+            retested = {card.report.name: card for card in await _tested_cards(",".join(doubtful))}
+            self._cards = [retested.get(card.report.name, card) for card in self._cards]
+
     async def survey(self, device: str) -> None:
         """Test and time the cards that the setting `device` selects, and watch those from now on."""
-        reports = await graphics_cards.survey(device)
-        self._cards = [_WatchedCard(each, CardMeter(each.uuid) if each.uuid else None) for each in reports]
+        self._cards = await _tested_cards(device)
         self._measured_at = None
-        self.surveyed = device
+        self._surveyed = device
 
     def check(self, device: str, busy_limit: float, *, is_training: bool) -> CardDecision:
         """Measure the other programs on each card, and decide where the trainer may compute. Blocking.
@@ -75,7 +105,7 @@ class CardWatch:
         now = time.monotonic()
         seconds = 0.0 if self._measured_at is None else now - self._measured_at
         self._measured_at = now
-        usable = [card for card in self._selected(device) if not card.report.fault]
+        usable = [card for card in self._selected(device) if card.may_be_used]
         for card in usable:
             if busy_limit == 1:
                 card.load = LastingLoad(BUSY_CARD_SECONDS)
@@ -96,10 +126,14 @@ class CardWatch:
         return tuple(lines or filter(None, [graphics_cards.untested_line(device)]))
 
     def _selected(self, device: str) -> list[_WatchedCard]:
-        return self._cards if device == self.surveyed else []
+        return self._cards if device == self._surveyed else []
 
     def begin_job(self) -> None:
-        """Forget why cards were given up in the last job, except for those that this process never uses again."""
+        """Forget why cards were given up in the last job, except for those that this process never uses again.
+
+        The next `keep_tested` also gives another chance to the cards that have failed their test without a wrong bit.
+        """
+        self._has_new_job = True
         if self._faults:
             from hydra_node.compute.exact import devices
 

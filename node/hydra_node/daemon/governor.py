@@ -136,8 +136,8 @@ class Governor:
 
         async def keep_cards_tested() -> NoReturn:
             while True:
-                if self._uses_cards and not self.pause_reason and self._limits.device != self._cards.surveyed:
-                    await self._cards.survey(self._limits.device)
+                if self._uses_cards and not self.pause_reason:
+                    await self._cards.keep_tested(self._limits.device)
                 await asyncio.sleep(CHECK_SECONDS)
 
         self._limits = self._source.read()

@@ -54,7 +54,7 @@ def cards(monkeypatch: pytest.MonkeyPatch) -> list[CardReport]:
     present = CARDS[:1]
 
     async def survey(device: str) -> list[CardReport]:
-        return [] if device == "cpu" else present
+        return [card for card in present if device == "auto" or card.name in device.split(",")]
 
     monkeypatch.setattr(graphics_cards, "survey", survey)
     monkeypatch.setattr(graphics_cards, "nvidia_models", lambda: "RTX 4060")
@@ -142,6 +142,51 @@ def test_a_trainer_never_pauses_for_itself_where_processes_are_unknown(nvml, aft
     nvml.uses["GPU-0"] = {OUTSIDE: 100}
     assert after(600) == CardDecision("auto")
     assert after(4, is_training=False) == after(600) == CardDecision("cuda:1")
+
+
+async def test_a_card_that_is_wrong_in_the_survey_is_never_used(nvml, cards, monkeypatch) -> None:
+    monkeypatch.setattr(devices, "_wrong_cards", {})
+    cards[:] = [CARDS[0]._replace(fault="its exp differs", is_wrong=True)]
+    watch = CardWatch()
+    await watch.survey("auto")
+    assert devices.wrong_cards() == [CardFault("cuda:0", "its exp differs", is_wrong=True)]
+
+    cards[:] = CARDS[:1]  # a new sandbox does not know the earlier result
+    await watch.survey("cuda:0")
+    assert watch.describe("cuda:0", 0.25) == ("cuda:0: RTX 4060 will not be used: its exp differs",)
+
+
+@pytest.mark.parametrize("is_unfit", [False, True])
+async def test_a_card_that_has_failed_is_watched_if_a_job_may_use_it(nvml, programs, cards, monkeypatch, is_unfit):
+    monkeypatch.setattr(card_watch, "BUSY_CARD_SECONDS", 0.0)
+    cards[:] = [CARDS[0]._replace(fault="it has failed", is_unfit=is_unfit)]
+    watch = CardWatch()
+    await watch.survey("auto")
+    nvml.uses["GPU-0"] = {programs.game: 60}
+    assert watch.check("auto", 0.25, is_training=True).must_pause != is_unfit
+
+
+@pytest.mark.parametrize(
+    ("failed", "retested"),
+    [
+        ([CARDS[0], CARDS[1]._replace(fault="its memory is full")], "cuda:1"),
+        ([CardReport("cuda", "RTX 4060", "its driver is not loaded")], "auto"),
+    ],
+)
+async def test_a_failure_that_may_pass_is_tested_again_for_a_job(nvml, cards, monkeypatch, failed, retested) -> None:
+    survey, surveys = graphics_cards.survey, []
+    monkeypatch.setattr(graphics_cards, "survey", lambda device: surveys.append(device) or survey(device))
+    cards[:] = failed
+    watch = CardWatch()
+    await watch.keep_tested("auto")
+    cards[:] = CARDS
+    await watch.keep_tested("auto")
+    assert surveys == ["auto"]
+    for _ in range(2):
+        watch.begin_job()
+        await watch.keep_tested("auto")
+        assert surveys == ["auto", retested]
+    assert watch.describe("auto", 0.25) == tuple(f"{card.name}: {card.describe()}" for card in CARDS)
 
 
 def test_a_failing_nvml_is_logged_once_and_tried_again(nvml, programs, caplog) -> None:

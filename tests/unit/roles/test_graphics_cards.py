@@ -90,6 +90,22 @@ def test_a_failed_test_is_named(nvml, monkeypatch):
     assert only_finding() == "RTX 4060 (8.0 GB) will not be used: its exp differs"
 
 
+@pytest.mark.parametrize("error", [WrongResultError("its exp differs"), DeviceError("its memory is full")])
+@pytest.mark.parametrize("stage", ["_check_card", "speed"])
+def test_a_report_tells_a_wrong_bit_from_a_failure_that_may_pass(nvml, monkeypatch, stage, error):
+    monkeypatch.setattr(devices, stage, partial(fail, error))
+    (report,) = graphics_cards.examine("auto")
+    assert (report.fault, report.uuid) == (str(error), "GPU-0")
+    assert report.is_wrong == isinstance(error, WrongResultError) != report.may_recover
+
+
+def test_a_card_that_lacks_something_will_not_recover(nvml, monkeypatch):
+    old = cards.Card("cuda:0", "GTX 1060", "GTX 1060", 10**9, missing=("tensor cores",))
+    monkeypatch.setattr(cards, "cards_of", lambda _driver: [old])
+    (report,) = graphics_cards.examine("auto")
+    assert report.fault == "it lacks tensor cores" and not report.is_wrong and not report.may_recover
+
+
 def test_a_driver_that_fails_only_in_the_sandbox_is_named(nvml, monkeypatch):
     monkeypatch.setattr(graphics_cards, "call_once", partial(fail, SandboxFailedError("it crashed")))
     assert only_finding().startswith("RTX 4060 will not be used: its driver does not work in the sandbox")

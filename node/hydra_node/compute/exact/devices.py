@@ -124,16 +124,29 @@ def resolve(requested: str, on_fault: Callable[[CardFault], None] = report_fault
         return CPU
     usable = []
     for name in names:
-        if fault := _test(name):
+        if fault := find_fault(name):
             on_fault(fault)
         else:
             usable.append(name)
     return ",".join(usable) or CPU
 
 
+def find_fault(name: str) -> CardFault | None:
+    """Test a card such as "cuda:0", and return why this process cannot use it, or None if it can."""
+    if name in _wrong_cards:
+        return _wrong_cards[name]
+    try:
+        if missing := cards.find(name).missing:
+            raise DeviceError(f"it lacks {' and '.join(missing)}")
+        _check_card(name)
+    except DeviceError as error:
+        return CardFault.of(name, error)
+    return None
+
+
 def fault_of(name: str) -> str:
     """Return why this process cannot use a card such as "cuda:0", or "" if the card passes its tests."""
-    fault = _test(name)
+    fault = find_fault(name)
     return fault.reason if fault else ""
 
 
@@ -196,18 +209,6 @@ def _product_seconds(device: str, length: int, clock: Callable[[], float]) -> fl
         return (clock() - started) / runs
     finally:
         timed.release()
-
-
-def _test(name: str) -> CardFault | None:
-    if name in _wrong_cards:
-        return _wrong_cards[name]
-    try:
-        if missing := cards.find(name).missing:
-            raise DeviceError(f"it lacks {' and '.join(missing)}")
-        _check_card(name)
-    except DeviceError as error:
-        return CardFault.of(name, error)
-    return None
 
 
 def _check_card(name: str) -> None:

@@ -31,6 +31,8 @@ class CardReport(NamedTuple):
         uuid: The ID under which NVIDIA's tools list the card, or "" if that is not known.
         speed: The card's multiply-adds per second.
         cpu_speed: The same for one thread of the CPU.
+        is_wrong: Whether the `fault` is that the card has computed a wrong bit.
+        is_unfit: Whether the `fault` is that the card lacks something, such as tensor cores.
     """
 
     name: str
@@ -39,6 +41,13 @@ class CardReport(NamedTuple):
     uuid: str = ""
     speed: float = 0.0
     cpu_speed: float = 0.0
+    is_wrong: bool = False
+    is_unfit: bool = False
+
+    @property
+    def may_recover(self) -> bool:
+        """Whether the card has a `fault` that may pass, such as a full memory. Each job then tries the card anew."""
+        return bool(self.fault) and not (self.is_wrong or self.is_unfit)
 
     def describe(self, objection: str = "") -> str:
         """Return one line with the card's model, verdict and speed. `objection` is a reason not to use a good card."""
@@ -148,16 +157,20 @@ def examine(device: str) -> list[CardReport]:
 
 def _examine_card(name: str) -> CardReport:
     from hydra_node.compute.exact import devices
-    from hydra_node.compute.exact.execution import CPU, DeviceError
+    from hydra_node.compute.exact.execution import CPU, DeviceError, WrongResultError
     from hydra_node.compute.exact.gpu import cards
 
-    report = None
     try:
         card = cards.find(name)
-        report = CardReport(name, card.description, devices.fault_of(name), card.uuid)
-        return report if report.fault else report._replace(speed=devices.speed(name), cpu_speed=devices.speed(CPU))
     except DeviceError as error:
-        return report._replace(fault=str(error)) if report else _unlisted(name, str(error))
+        return _unlisted(name, str(error))
+    report = CardReport(name, card.description, uuid=card.uuid, is_unfit=bool(card.missing))
+    if fault := devices.find_fault(name):
+        return report._replace(fault=fault.reason, is_wrong=fault.is_wrong)
+    try:
+        return report._replace(speed=devices.speed(name), cpu_speed=devices.speed(CPU))
+    except DeviceError as error:
+        return report._replace(fault=str(error), is_wrong=isinstance(error, WrongResultError))
 
 
 def _unlisted(name: str, fault: str) -> CardReport:
