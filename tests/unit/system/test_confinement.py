@@ -1,6 +1,7 @@
 """On Linux, code in a sandbox reaches nothing but its grant. tests/attacks/test_sandbox_escapes.py has each role's."""
 
 import contextlib
+import fnmatch
 import os
 import sys
 import threading
@@ -111,3 +112,11 @@ def test_a_child_has_only_pipes_and_can_be_killed_while_its_parent_serves_it() -
         released.set()
         assert isinstance(asking.exception(), SandboxFailedError)
     assert all(name.startswith(("pipe:", "/proc/")) for name in opened), opened
+
+
+def test_a_sandbox_for_a_card_gets_only_the_device_files_for_computing(monkeypatch: pytest.MonkeyPatch) -> None:
+    needed = {f"/dev/nvidia{ending}" for ending in ("0", "12", "ctl", "-uvm", "-uvm-tools", "-caps")}
+    present = [*needed, "/dev/nvidia-modeset", "/dev/nvidia-nvswitchctl"]
+    monkeypatch.setattr(confinement.glob, "glob", lambda pattern: fnmatch.filter(present, pattern))
+    assert {path for path, _ in confinement._system_rules(DeviceAccess.CUDA)} == needed
+    assert confinement._system_rules(DeviceAccess.CPU) == []

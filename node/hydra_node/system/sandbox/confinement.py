@@ -36,7 +36,8 @@ _DRIVER_FILES = """
     usr/local/cuda* usr/local/nvidia
     sys/bus sys/class sys/dev sys/devices sys/module proc/driver proc/devices proc/modules proc/sys/vm
 """
-_DRIVER_DEVICES = "dev/nvidia* dev/dxg proc/self/task"  # the last to name threads
+# Not dev/nvidia-modeset, which controls the displays. The driver opens proc/self/task to name its threads.
+_DRIVER_DEVICES = "dev/nvidia[0-9]* dev/nvidiactl dev/nvidia-uvm* dev/nvidia-caps dev/dxg proc/self/task"
 _OPENCL_FILES = "etc/OpenCL usr/share/pocl usr/share/libdrm usr/share/clc usr/include opt/rocm* opt/amdgpu* opt/intel"
 _OPENCL_DEVICES = "dev/dri/renderD* dev/kfd dev/mali*"
 _MODPROBE_SECONDS = 30
