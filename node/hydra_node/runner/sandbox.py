@@ -203,7 +203,7 @@ class _Job:
         is_on_fallback: Whether it now runs on one CPU thread, whatever `worker` says.
         is_worth_gpu: Whether the job has been found large enough for "auto" to look for cards.
         has_overrun_on_gpu: Whether a child on a GPU has exceeded its limits.
-        has_lost_card: Whether a card has been given up.
+        has_had_card: Whether a card has passed its tests for this job. If `device` is the CPU, it has been given up.
         is_confirming: Whether it runs on the CPU for now, to check a GPU's result.
     """
 
@@ -218,7 +218,7 @@ class _Job:
     is_on_fallback: bool = False
     is_worth_gpu: bool = False
     has_overrun_on_gpu: bool = False
-    has_lost_card: bool = False
+    has_had_card: bool = False
     is_confirming: bool = False
 
 
@@ -359,7 +359,7 @@ class JobSandbox:
                 result, spent = self._time_on_gpu(job, call, limits)
                 overrun = f"{GPU_TIME_TOLERANCE} times their counted time"
             else:
-                if job.has_lost_card:
+                if job.has_had_card and job.device == CPU:
                     self._require_keeping_up(budget, budget.counted_seconds(buckets, is_whole=is_whole))
                 result, spent = self._time_on_cpu(call, limits)
                 overrun = f"{TIME_TOLERANCE} times their counted CPU time"
@@ -418,6 +418,10 @@ class JobSandbox:
         with self._turn:
             job = self._job
             assert job is not None, "the job must be opened first"
+            # Another sandbox, such as a survey's, may have found a wrong bit since this one has tested its cards.
+            wrong = [fault for fault in devices.wrong_cards() if fault.card in job.device.split(",")]
+            if wrong and job.has_had_card:
+                self._give_up(job, wrong)
             while True:
                 try:
                     self._budget = self._budget or self._load(job)
@@ -478,7 +482,6 @@ class JobSandbox:
             filesystem.discard(job.cache.folder)  # or a later process, which tries the card again, would read it
         faulty = {fault.card for fault in faults}
         job.device = ",".join(card for card in job.device.split(",") if card not in {*faulty, AUTO}) or CPU
-        job.has_lost_card = True
 
     def _rule_out_machine(self) -> None:
         """Raise SandboxFailedError if a child fails even without the job.
@@ -528,7 +531,7 @@ class JobSandbox:
             for fault in faults:
                 devices.report_fault(fault)
             job.device = device
-            job.has_lost_card |= bool(faults)
+            job.has_had_card |= device != CPU
             if device == CPU:
                 return self._open_job(job, CPU)
         summary = self._ask(partial(sandboxed.open_job, job.spec), _limits(job, is_on_gpu=devices.is_gpu(device)))

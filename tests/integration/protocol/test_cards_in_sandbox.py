@@ -1,5 +1,6 @@
 """Whatever a GPU does inside a sandbox, the trainer signs the CPU's bits, and the job is not blamed."""
 
+import asyncio
 import os
 import sys
 import time
@@ -11,6 +12,7 @@ import pytest
 
 from hydra_node.compute.engine.workload import TrainingWorkload, WorkerOptions
 from hydra_node.compute.exact import devices
+from hydra_node.compute.exact.guard import CardFault
 from hydra_node.gateway.protocol import result_digest
 from hydra_node.runner import sandbox as limits
 from hydra_node.runner.local_training import run_stoppable, train_alone
@@ -19,7 +21,8 @@ from hydra_node.system import extras
 from hydra_node.system.sandbox import card_memory
 from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
 from hydra_node.system.sandbox.device_names import own_device
-from hydra_node.system.sandbox.process import CallLimits, SandboxFailedError, call_once
+from hydra_node.system.sandbox.process import CallLimits, call_once
+from hydra_validator.audit import job_resources
 from hydra_validator.audit import sandboxed as audit
 from tests.support.exact import fake_cards
 from tests.support.exact.fake_cards import FAULTS, FakeCard
@@ -159,6 +162,22 @@ def test_a_cpu_that_cannot_keep_up_does_not_begin(job, install):
             model.gradient(BATCH)
 
 
+def test_a_card_that_has_never_worked_is_not_missed(job, install):
+    install(FakeCard())
+    with JobSandbox() as sandbox:
+        sandbox.patience = 0.0
+        model, _ = sandbox.open(job.ipfs, job.job.spec, WorkerOptions(device="cuda:1"))
+        assert has_cpu_bits(job, model) and model.device == "cpu"
+
+
+def test_a_job_gives_up_a_card_that_proves_wrong_elsewhere(job, install):
+    install(FakeCard("always wrong"))
+    with JobSandbox() as sandbox:
+        model, _ = sandbox.open(job.ipfs, job.job.spec, ON_CARD)
+        devices.remember_fault(CardFault("cuda:0", "its exp differs", is_wrong=True))
+        assert has_cpu_bits(job, model) and model.device == "cpu"
+
+
 async def test_a_local_job_follows_the_setting_and_ends_with_the_same_bits(job, monkeypatch, tmp_path):
     card = FakeCard()
     fake_cards.install(monkeypatch.setattr, card)
@@ -174,15 +193,19 @@ async def test_a_local_job_follows_the_setting_and_ends_with_the_same_bits(job, 
     assert on_card[0] == on_cpu[0] and on_cpu[1] == 0 < on_card[1]
 
 
-async def test_a_validator_whose_driver_crashes_goes_on_with_the_cpu(job, install):
-    install(FakeCard("crashing driver"))
+@pytest.mark.parametrize(("fault", "share"), [("crashing driver", 0.25), ("endless wait", 0.005)])
+async def test_a_validator_whose_card_fails_repeats_the_call_on_the_cpu(job, install, monkeypatch, fault, share):
+    install(FakeCard(fault))
+    monkeypatch.setattr(job_resources, "GPU_TIME_SHARE", share)
     job.resources.services.device = "cuda:0"
     resources = job.new_resources()
     load = partial(audit.load_model, resources.settings)
+    allowed = CallLimits(600, 4 * 10**9)
     try:
-        with pytest.raises(SandboxFailedError):
-            await resources.compute("the model", load)
-        assert await resources.compute("the model again", load) == job.model.size
+        async with asyncio.timeout(allowed.seconds / 4):
+            sizes = await asyncio.gather(*(resources.compute("the model", load, allowed) for _ in range(2)))
+        assert sizes == [job.model.size] * 2
+        assert await resources.compute("the model", load) == job.model.size
     finally:
         resources.close()
 

@@ -163,6 +163,8 @@ async def assess(resources: JobResources, thread: Executor) -> float:
 
 TRANSFER_THREADS = 256
 """The most downloads of one job at a time. Each thread only waits, so unavailable files need not make others queue."""
+GPU_TIME_SHARE = 0.25
+"""The share of a call's time limit that a sandbox with a GPU gets, so that the CPU can still repeat it in time."""
 SPARE_STATES = 3
 """The disk space that must be free for a validator to download an accusation's file, in training states.
 
@@ -208,6 +210,7 @@ class JobResources:
         self.grant = SandboxGrant(DeviceAccess.CPU, self.journal.folder.parent, self._blocks.serve, compile_kernels)
         self._limits = services.scheduler.limits(window)  # which suffices for a step
         self._sandbox = Sandbox(self.grant._replace(device_access=device_access))
+        self._gpu_turn = asyncio.Lock()  # so that a call which has waited finds out that the GPU was given up
         self._follower_sandbox = Sandbox(self.grant)
         self._has_inputs = False
         # By the whole event, with its block's hash. A reorg can move an accusation past a join, a restart or a
@@ -224,17 +227,21 @@ class JobResources:
     async def compute[T](self, subject: str, call: partial[T], limits: CallLimits | None = None) -> T:
         """Run `call` in the job's sandbox that holds the model, and return its result. See `SandboxScheduler.run`.
 
-        `subject` names the work in errors. The default `limits` suffice for one training step. If a sandbox with a GPU
-        fails, later calls run on the CPU, since the driver may be the cause.
+        `subject` names the work in errors. The default `limits` suffice for one training step. A sandbox with a GPU
+        gets `GPU_TIME_SHARE` of the time. If it fails, the CPU repeats the call at once with the full limits, and runs
+        all later ones.
         """
-        if self._sandbox.grant.device_access is DeviceAccess.CPU:
-            return await self._run(subject, _on_cpu(call), self._sandbox, limits or self._limits)
-        try:
-            return await self._run(subject, call, self._sandbox, limits or self._limits)
-        except SandboxFailedError as error:
-            self.report(Notice(f"not using the GPU for this job any more: {error.what}"))
-            self._sandbox.grant = self.grant
-            raise
+        limits = limits or self._limits
+        await self._require_inputs()
+        async with self._gpu_turn:
+            if self._sandbox.grant.device_access is not DeviceAccess.CPU:
+                try:
+                    # Not through the scheduler, which would hold the failure of a driver against the subject.
+                    return await self._sandbox.call(call, limits._replace(seconds=GPU_TIME_SHARE * limits.seconds))
+                except SandboxFailedError as error:
+                    self.report(Notice(f"not using the GPU for this job any more: {error.what}"))
+                    self._sandbox.grant = self.grant
+        return await self._run(subject, _on_cpu(call), self._sandbox, limits)
 
     async def follow[T](self, subject: str, call: partial[T]) -> T:
         """Run `call` in the job's sandbox that checks new steps, and return its result. See `SandboxScheduler.run`.
@@ -260,10 +267,13 @@ class JobResources:
         return self.journal.folder.with_name(f"replayed-{record.hex()}")
 
     async def _run[T](self, subject: str, call: partial[T], sandbox: Sandbox, limits: CallLimits) -> T:
+        await self._require_inputs()
+        return await self.services.scheduler.run(f"{subject} of job {self.job_id}", call, limits, sandbox)
+
+    async def _require_inputs(self) -> None:
         if not self._has_inputs:
             await self.transfer(lambda: fetch_inputs(self.services, self.job_id, self.spec))
             self._has_inputs = True
-        return await self.services.scheduler.run(f"{subject} of job {self.job_id}", call, limits, sandbox)
 
     def close(self) -> None:
         """Close the job's sandboxes, which frees the model's memory. A later call starts them again."""
