@@ -21,7 +21,6 @@ from hydra_node.datasets import audio
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, column_roles, values
-from hydra_node.datasets.readers import parts as time_columns
 from hydra_node.datasets.readers.batches.rows import records_of
 from hydra_node.datasets.readers.media import identify_recording
 from hydra_node.datasets.readers.parsing.archives import ARCHIVES, Extractor, explain_read_errors, format_of
@@ -245,7 +244,7 @@ def _table_rows(path: Path, scratch: Path, report: Listener) -> Iterator[tuple[A
 
     with closing(open_source(str(path), ReadOptions(), scratch, note)) as table:
         for where, record in records_of(table):
-            column, columns = column_roles.find_transcript(record), time_columns.find_columns(record)
+            column = column_roles.find_transcript(record)
             sound = next((cell for cell in record.values() if isinstance(cell, values.Recording)), None)
             if not (column or (sound and sound.times)):
                 return  # the table only lists whole recordings
@@ -256,7 +255,7 @@ def _table_rows(path: Path, scratch: Path, report: Listener) -> Iterator[tuple[A
             except InvalidDataError as error:
                 report(Notice(f"warning: left out {where}: {error}"))
                 continue
-            start = time_columns.to_excerpt(time_columns.times_in(record, columns)).start if sound.times else 0
+            start = sound.span.start if sound.span else 0
             clip, content = files.encode_clip(samples)
             speaker = next((values.to_name(record[name]) for name in audio.speaker_columns(record)), "")
             part = ArchivePart(clip, start, round(start + len(samples) / RATE, 3), clean_text(speaker))

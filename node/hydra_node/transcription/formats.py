@@ -12,7 +12,9 @@ from datetime import UTC, datetime
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element, SubElement
 
+from hydra_node.datasets.annotations import trigraphs
 from hydra_node.datasets.annotations.drafts import TIER
+from hydra_node.datasets.annotations.tiers import OVERLAP_MARK
 from hydra_node.datasets.readers.values import defuse_formula
 from hydra_node.transcription import TranscriptFormat, Utterance
 
@@ -21,17 +23,19 @@ _SCHEMA = {
     "xmlns:xsi": "http://www.w3.org/2001/XMLSchema-instance",
     "xsi:noNamespaceSchemaLocation": "http://www.mpi.nl/tools/elan/EAFv3.0.xsd",
 }
+_PLAIN_TYPE = "default-lt"  # as in a new file of ELAN. A type keeps its name when its tier is renamed.
 _CONSTRAINTS = {WORD_TIER: "Included_In", CONFIDENCE_TIER: "Symbolic_Association"}
 
 
 def render(form: TranscriptFormat, drafts: Sequence[Utterance], seconds: float, media: Mapping[str, str]) -> bytes:
-    """Return a file with the `drafts` of a recording of so many `seconds`. They are in order, and do not overlap.
+    """Return a file with the `drafts` of a recording of so many `seconds`.
 
+    The drafts are in order. In a TextGrid, those of one tier must not overlap.
     `media` has the attributes by which ELAN finds the recording.
     """
     match form:
         case TranscriptFormat.EAF:
-            return to_xml(_elan_document(drafts, media))
+            return to_xml(_elan_document(list(_without_overlaps(drafts)), media))
         case TranscriptFormat.TEXTGRID:
             return "".join(_textgrid_lines(drafts, seconds)).encode()
         case TranscriptFormat.SRT:
@@ -62,7 +66,20 @@ def _as_plain_srt(text: str) -> str:
 
 
 def _tiers_of(drafts: Sequence[Utterance]) -> list[str]:
-    return sorted({each.tier for each in drafts}, key=lambda name: (name == TIER, TIER in name)) or [TIER]
+    return sorted({each.tier for each in drafts}, key=lambda name: (name.startswith(TIER), TIER in name, name)) or [
+        TIER
+    ]
+
+
+def _without_overlaps(drafts: Sequence[Utterance]) -> Iterator[Utterance]:
+    """Move each draft that overlaps another of its tier to a further tier. ELAN would trim it at the first edit."""
+    ends: dict[str, int] = {}  # in milliseconds, as the file has them
+    for draft in drafts:
+        tier = draft.tier
+        while ends.get(tier, 0) > round(1000 * draft.start):
+            tier += OVERLAP_MARK
+        ends[tier] = round(1000 * draft.end)
+        yield draft._replace(tier=tier)
 
 
 def _span(draft: Utterance, mark: str) -> str:
@@ -100,7 +117,7 @@ def _textgrid_lines(drafts: Sequence[Utterance], seconds: float) -> Iterator[str
         yield f'    item [{number}]:\n        class = "IntervalTier"\n        name = "{name}"\n'
         yield f"        xmin = 0\n        xmax = {whole}\n        intervals: size = {len(times) - 1}\n"
         for place, start in enumerate(times[:-1], 1):
-            quoted = texts.get(start, "").replace('"', '""')
+            quoted = trigraphs.escape(texts.get(start, "")).replace('"', '""')
             yield f"        intervals [{place}]:\n            xmin = {start}\n            xmax = {times[place]}\n"
             yield f'            text = "{quoted}"\n'
 
@@ -116,7 +133,7 @@ def _elan_document(drafts: Sequence[Utterance], media: Mapping[str, str]) -> Ele
         about = ({"PARENT_REF": TIER} if name in _CONSTRAINTS else {}) | (
             {"ANNOTATOR": "Hydra"} if TIER in name else {}
         )
-        tiers[name] = SubElement(root, "TIER", about, TIER_ID=name, LINGUISTIC_TYPE_REF=name)
+        tiers[name] = SubElement(root, "TIER", about, TIER_ID=name, LINGUISTIC_TYPE_REF=_type_of(name))
     count = 0
 
     def slot(seconds: float) -> str:
@@ -131,20 +148,25 @@ def _elan_document(drafts: Sequence[Utterance], media: Mapping[str, str]) -> Ele
         return f"a{count}"
 
     for draft in drafts:
-        start = slot(draft.start)  # ELAN expects the slots in the order of their times
+        start = slot(draft.start)
         for word in draft.words:
             annotate(WORD_TIER, word.text, TIME_SLOT_REF1=slot(word.start), TIME_SLOT_REF2=slot(word.end))
         whole = annotate(draft.tier, draft.text, TIME_SLOT_REF1=start, TIME_SLOT_REF2=slot(draft.end))
         if draft.words:
             annotate(CONFIDENCE_TIER, _confidence(draft), ANNOTATION_REF=whole)
+    slots[:] = sorted(slots, key=lambda each: int(each.attrib["TIME_VALUE"]))  # as ELAN expects them
     SubElement(header, "PROPERTY", NAME="lastUsedAnnotationId").text = str(count)
-    for name in tiers:
+    for name in dict.fromkeys(map(_type_of, tiers)):
         kind = SubElement(root, "LINGUISTIC_TYPE", LINGUISTIC_TYPE_ID=name, GRAPHIC_REFERENCES="false")
         kind.set("TIME_ALIGNABLE", "false" if name == CONFIDENCE_TIER else "true")
         if name in _CONSTRAINTS:
             kind.set("CONSTRAINTS", _CONSTRAINTS[name])
     root.extend(Element("CONSTRAINT", STEREOTYPE=each, DESCRIPTION=each) for each in _CONSTRAINTS.values())
     return root
+
+
+def _type_of(tier: str) -> str:
+    return tier if tier in _CONSTRAINTS else _PLAIN_TYPE
 
 
 def add_annotation(tier: Element, name: str, links: Mapping[str, str]) -> Element:

@@ -6,7 +6,7 @@ that is known to hold it, and the annotations of a tier that share a stretch bec
 """
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 from urllib.parse import unquote
@@ -41,6 +41,9 @@ def parse(text: str) -> Annotations:
     """Return the tiers and the media of an .eaf file, without Hydra's unchanged drafts. Raises ValueError."""
     root = parse_xml(text)
     elements = {each.get("TIER_ID", ""): each for each in root.iter("TIER")}
+    names = Counter(each.get("TIER_ID", "") for each in root.iter("TIER"))
+    if repeated := [name for name, count in names.items() if count > 1]:
+        raise ValueError(f"it has two tiers of the same name, {repeated[0][:80]!r}; rename one in a text editor")
     spans = find_spans(root)
     marking = root.iterfind(f"TIER[@LINGUISTIC_TYPE_REF='{drafts.MARKING_TYPE}']/ANNOTATION/*")
     marks = {(each.get("ANNOTATION_REF", ""), _text(each)) for each in marking if _text(each)}

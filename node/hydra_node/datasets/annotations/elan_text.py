@@ -3,14 +3,20 @@
 By default, each line has a tier, a participant, some times and a text, and there is no heading. With "Separate column
 for each tier", a heading names the times and the tiers. Either way, the start, the end and the duration are each given
 in all the formats that the user has ticked. Audacity's labels are the first layout without a tier.
+
+ELAN writes the headings in the language of its menus, and separates the cells of a .csv file by commas. An export of
+several files names each one in a column, or in a row that begins with "#" above its lines.
 """
 
+import csv
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import dropwhile
+from itertools import dropwhile, takewhile, zip_longest
+from pathlib import PureWindowsPath
 from typing import NamedTuple
 
+from hydra_node.datasets import audio
 from hydra_node.datasets.annotations import (
     Annotations,
     MediaLink,
@@ -23,6 +29,15 @@ from hydra_node.datasets.annotations import (
 )
 
 _MEDIA = re.compile(r'"?#(.+?) -- offset: (-?\d+)')
+_DOCUMENT = re.compile(r'"?#([^\t]+\.eaf)"?[\t,; ]*', re.I)
+_UNITS = {
+    "hh:mm:ss.ms": r"\w\w:\w\w:\w\w[.,]\w{2,5}",
+    "ss.msec": r"\w\w?[.,][^\W\d]{2,5}",
+    "msec": r"ms(?:e[ckg])?|мс(?:ек)?|毫秒|ミリ秒",
+    "frames": r"PAL|PAL-?50(?:fps)?|NTSC",
+}
+"""The formats of times by their English names, and how the headings of any language spell them."""
+_ANY_TIME_HEADING = re.compile(rf"(.+) - ({'|'.join(_UNITS.values())})", re.I)
 _TIME_HEADING = re.compile(r"(Begin Time|End Time|Duration)(?: - (.*))?", re.I)
 _FILE_HEADINGS = ("file", "file path", "filepath")
 _TIME = re.compile(r"(?:\d+:){0,2}\d+(?:[.,]\d+)?")
@@ -30,6 +45,8 @@ _CLOCK = re.compile(r"00:\d\d:\d\d\.\d{3}")
 _FRAMES = re.compile(r"\d+:\d+:\d+[:;]\d+")
 _QUOTED = re.compile(r'"((?:[^"]++|"")*+)"')
 _FIRST_LINES = 5
+_JUDGED_LINES = 30  # by which the separator is told
+_MAX_LINKS = 20  # of one document
 _UNNAMED_TIER = "default"
 _ROUNDING_SECONDS = 0.01
 _NO_TIMES = "it needs a start, and an end or a duration, as hh:mm:ss.ms, ss.msec or msec"
@@ -38,6 +55,7 @@ _NO_TIMES = "it needs a start, and an end or a duration, as hh:mm:ss.ms, ss.msec
 class _Line(NamedTuple):
     number: int
     cells: Sequence[str]
+    links: tuple[MediaLink, ...] = ()  # the files that the nearest rows of comments above it name
 
     def cell(self, place: int | None) -> str:
         return self.cells[place] if place is not None and place < len(self.cells) else ""
@@ -46,6 +64,13 @@ class _Line(NamedTuple):
         if not _TIME.fullmatch(self.cell(place)):
             raise ValueError(f"line {self.number}: {self.cell(place)[:40]!r} is no time")
         return clock_seconds(self.cell(place)) / per_second
+
+
+class _Origin(NamedTuple):
+    """What tells the lines of one recording from those of others: the comments above them, and their cell of a file."""
+
+    links: tuple[MediaLink, ...]
+    file: str
 
 
 def is_export(start: str) -> bool:
@@ -66,26 +91,79 @@ def has_own_marks(start: str) -> bool:
 
 def parse(text: str) -> list[Annotations]:
     """Return the annotations of each recording in an export. Raises ValueError if it is malformed."""
-    media = list(filter(None, map(_MEDIA.match, split_lines(text))))
-    if any(int(each[2]) for each in media):
+    if any(int(each[2]) for each in map(_MEDIA.match, split_lines(text)) if each):
         raise ValueError("its recording has an offset, which its times may or may not include; use the .eaf file")
     lines = list(dropwhile(lambda line: not any(line.cells[1:]), _lines(text)))  # titles
     top = next((place for place, line in enumerate(lines) if _is_heading(line)), None)
-    found: dict[str, dict[str, list[Segment]]] = defaultdict(lambda: defaultdict(list))
-    for file, segment in _without_heading(lines) if top is None else _with_heading(lines[top].cells, lines[top + 1 :]):
-        found[file][segment.tier].append(segment)
-    linked = [MediaLink(each[1]) for each in media] if len(found) == 1 else []
+    if top is None:
+        segments = _without_heading(lines)
+    else:
+        body = [line for line in lines[top + 1 :] if line.cells != lines[top].cells]
+        _refuse_broken_cells(body, len(lines[top].cells))
+        segments = _with_heading(_in_english(lines[top].cells, body), body)
+    found: dict[_Origin, dict[str, list[Segment]]] = defaultdict(lambda: defaultdict(list))
+    for origin, segment in segments:
+        found[origin][segment.tier].append(segment)
+    # Comments above the lines of several files do not say which of those they mean.
+    files_below = Counter(origin.links for origin in found)
     return [
         Annotations(
-            [Tier(name, sorted(each)) for name, each in by_tier.items()], linked + [MediaLink(file)] * bool(file)
+            [Tier(name, sorted(each)) for name, each in by_tier.items()],
+            [*(links if files_below[links] == 1 else ()), *([MediaLink(file)] if file else ())],
         )
-        for file, by_tier in found.items()
+        for (links, file), by_tier in found.items()
     ]
 
 
 def _lines(text: str) -> list[_Line]:
-    lines = (_Line(number, list(map(_unquoted, line.split("\t")))) for number, line in enumerate(split_lines(text), 1))
-    return [line for line in lines if any(line.cells) and (any(line.cells[1:]) or not line.cells[0].startswith("#"))]
+    written = split_lines(text)
+    return _split(written, next((each for each in ",;" if _is_separated_by(written[:_JUDGED_LINES], each)), "\t"))
+
+
+def _is_separated_by(written: Sequence[str], separator: str) -> bool:
+    """Return whether the first lines of a file are an export whose cells a comma or a semicolon separates.
+
+    Any table may have two columns of numbers. So this takes a mark of ELAN's own, and no name of a recording.
+    """
+    if any(len(each) > csv.field_size_limit() for each in written):
+        return False
+    lines = list(dropwhile(lambda line: not any(line.cells[1:]), _split(written, separator)))  # titles
+    if not lines or any(cell.lower().endswith(audio.SUFFIXES) for line in lines for cell in line.cells):
+        return False
+    first = lines[0]
+    text = written[first.number - 1]
+    is_marked = first.links or text.startswith('"') or any(map(_CLOCK.fullmatch, first.cells[1:3]))
+    return "\t" not in text.partition('"')[0] and (_is_heading(first) or (_has_times(first) and bool(is_marked)))
+
+
+def _split(written: Sequence[str], separator: str) -> list[_Line]:
+    """Return the lines that are neither empty nor comments."""
+    lines: list[_Line] = []
+    links: tuple[MediaLink, ...] = ()
+    is_among_links = False
+    for number, line in enumerate(written, 1):
+        if link := _MEDIA.match(line) or _DOCUMENT.fullmatch(line):
+            is_same_file = is_among_links and (link.re is _MEDIA or _name(link[1]) == _name(links[-1].path))
+            links = (*links[:_MAX_LINKS], MediaLink(link[1])) if is_same_file else (MediaLink(link[1]),)
+        else:
+            cells = _cells(line, separator, number)
+            if any(cells) and (any(cells[1:]) or not cells[0].startswith("#")):
+                lines.append(_Line(number, cells, links))
+        is_among_links = bool(link)
+    return lines
+
+
+def _name(path: str) -> str:
+    return PureWindowsPath(path).name  # which knows the separators of all systems
+
+
+def _cells(line: str, separator: str, number: int) -> list[str]:
+    if separator == "\t":
+        return list(map(_unquoted, line.split("\t")))
+    try:
+        return list(map(one_line, next(csv.reader([line], delimiter=separator, skipinitialspace=True))))
+    except csv.Error as error:
+        raise ValueError(f"line {number}: {error}") from error
 
 
 def _unquoted(cell: str) -> str:
@@ -94,8 +172,46 @@ def _unquoted(cell: str) -> str:
     return one_line(quoted[1].replace('""', '"') if quoted else cell)
 
 
+def _refuse_broken_cells(lines: Sequence[_Line], width: int) -> None:
+    """Raise ValueError if a spreadsheet has quoted a text with a tab or a line break, whose rest would be lost."""
+    for line, following in zip_longest(lines, lines[1:]):
+        goes_on = any(line.cells[width:]) or (following and not _has_times(following))
+        if goes_on and any(cell.startswith('"') and cell.count('"') % 2 for cell in line.cells):
+            raise ValueError(f"line {line.number} has a tab or a line break within a text; replace it with a space")
+
+
 def _is_heading(line: _Line) -> bool:
-    return len(line.cells) > 2 and any(cell.lower().startswith("begin time - ") for cell in line.cells)
+    is_translated = all(map(_ANY_TIME_HEADING.fullmatch, line.cells[:2]))
+    return len(line.cells) > 2 and (is_translated or _has_english_times(line.cells))
+
+
+def _has_english_times(headings: Sequence[str]) -> bool:
+    return any(each.lower().startswith("begin time - ") for each in headings)
+
+
+def _in_english(headings: Sequence[str], lines: Sequence[_Line]) -> Sequence[str]:
+    """Return the headings of the times and of the files in English. In any language, the times have the same order."""
+    if _has_english_times(headings):
+        return headings
+    times = list(filter(None, takewhile(bool, map(_ANY_TIME_HEADING.fullmatch, headings))))
+    units = [next(name for name, form in _UNITS.items() if re.fullmatch(form, each[2], re.I)) for each in times]
+    names = list(dict.fromkeys(each[1] for each in times))
+    usable = [place for place, unit in enumerate(units) if unit != "frames"]
+    alike = [place for place in usable if units[place] == units[usable[0]]]
+    if len(names) not in (2, 3) or len(alike) != len(names):
+        raise ValueError(_NO_TIMES)
+    seconds = [[line.seconds(place, 1) for place in alike] for line in lines if _has_times(line)]
+    meanings = ("Begin Time", "Duration") if _has_durations(seconds) else ("Begin Time", "End Time", "Duration")
+    english = [f"{meanings[names.index(each[1])]} - {unit}" for each, unit in zip(times, units, strict=True)]
+    for place, heading in enumerate(headings[len(times) :], len(times)):
+        names_files = any(line.cell(place).lower().endswith(".eaf") for line in lines[:_FIRST_LINES])
+        english.append(("File Path" if "File" in english else "File") if names_files else heading)
+    return english
+
+
+def _has_durations(times: Sequence[Sequence[float]]) -> bool:
+    """Return whether the second of each line's two times is a duration, since it is mostly less than the start."""
+    return 2 * sum(len(each) == 2 and each[1] < each[0] for each in times) > len(times)
 
 
 def _is_time(cell: str) -> bool:
@@ -108,8 +224,8 @@ def _has_times(line: _Line) -> bool:
     )
 
 
-def _with_heading(headings: Sequence[str], lines: Sequence[_Line]) -> Iterator[tuple[str, Segment]]:
-    """Yield the file and the segment of each cell below the name of a tier."""
+def _with_heading(headings: Sequence[str], lines: Sequence[_Line]) -> Iterator[tuple[_Origin, Segment]]:
+    """Yield the origin and the segment of each cell below the name of a tier."""
     times = {place: match for place, each in enumerate(headings) if (match := _TIME_HEADING.fullmatch(each))}
     # A spreadsheet that saves a clock time rounds it, so that format comes last.
     columns = {
@@ -125,7 +241,7 @@ def _with_heading(headings: Sequence[str], lines: Sequence[_Line]) -> Iterator[t
     tier, participant = places.get("tier"), places.get("participant", places.get("speaker"))
     others = {*times, *map(places.get, _FILE_HEADINGS), tier, participant}
     for place in (place for place, each in enumerate(headings) if each and place not in others):
-        found: list[tuple[str, Segment]] = []
+        found: list[tuple[_Origin, Segment]] = []
         for line in (line for line in lines if line.cell(place)):
             start = line.seconds(*columns["begin time"])
             end = (
@@ -136,10 +252,11 @@ def _with_heading(headings: Sequence[str], lines: Sequence[_Line]) -> Iterator[t
             name = line.cell(tier) or headings[place]
             speaker = tiers.as_speaker(line.cell(participant)) or tiers.speaker_in(name)
             segment = Segment(start, end, line.cell(place), speaker, name)
+            origin = _Origin(line.links, line.cell(file))
             # ELAN repeats a sentence in the line of each of its words.
-            if found and found[-1][0] == line.cell(file) and _continues(found[-1][1], segment):
+            if found and found[-1][0] == origin and _continues(found[-1][1], segment):
                 segment = found.pop()[1]._replace(end=end)
-            found.append((line.cell(file), segment))
+            found.append((origin, segment))
         yield from found
 
 
@@ -147,15 +264,15 @@ def _continues(earlier: Segment, later: Segment) -> bool:
     return earlier[2:] == later[2:] and earlier.start <= later.start <= earlier.end + _ROUNDING_SECONDS
 
 
-def _without_heading(lines: Sequence[_Line]) -> Iterator[tuple[str, Segment]]:
-    """Yield the file and the segment of each line. What the columns are is told from their values."""
+def _without_heading(lines: Sequence[_Line]) -> Iterator[tuple[_Origin, Segment]]:
+    """Yield the origin and the segment of each line. What the columns are is told from their values."""
     timed = list(filter(_has_times, lines))
     # The column of texts is no time, although it may have numbers.
     width = max(map(_text_place, timed), default=0)
     times = [place for place in range(width) if 2 * sum(_is_time(line.cell(place)) for line in timed) > len(timed)]
     chosen, per_second = _one_format(timed, times)
     values = [[line.seconds(place, per_second) for place in chosen] for line in lines]
-    is_duration = len(chosen) == 2 and 2 * sum(second < first for first, second in values) > len(values)
+    is_duration = _has_durations(values)
     for line, (start, second, *duration) in zip(lines, values, strict=True):
         if any(abs(second - start - each) > _ROUNDING_SECONDS for each in duration):
             raise ValueError(f"line {line.number}: its times are not a start, an end and a duration")
@@ -166,7 +283,7 @@ def _without_heading(lines: Sequence[_Line]) -> Iterator[tuple[str, Segment]]:
         if any(each and not each.lower().endswith(".eaf") for each in further):
             raise ValueError(f"line {line.number} has several texts; remove the tab or the column after the transcript")
         file = next((each for each in further if each.lower().endswith(".eaf")), "")
-        yield file, Segment(start, start + second if is_duration else second, text, speaker, name)
+        yield _Origin(line.links, file), Segment(start, start + second if is_duration else second, text, speaker, name)
 
 
 def _text_place(line: _Line) -> int:

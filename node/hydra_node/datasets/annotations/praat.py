@@ -7,7 +7,7 @@ same way, the long form and the short form are one format.
 import re
 from collections.abc import Iterator
 
-from hydra_node.datasets.annotations import Annotations, Segment, Tier, one_line, tiers
+from hydra_node.datasets.annotations import Annotations, Segment, Tier, one_line, tiers, trigraphs
 
 SAVE_AS_TEXT = 'open it in Praat, and choose "Save as text file"'
 _TOKEN = re.compile(
@@ -56,7 +56,7 @@ class _Tokens:
         return self._next.string.count("\n", 0, self._next.start()) + 1
 
     def text(self) -> str:
-        return self._take("text").replace('""', '"')
+        return trigraphs.to_unicode(self._take("text").replace('""', '"'))
 
     def number(self) -> float:
         return float(self._take("number"))

@@ -15,7 +15,7 @@ from enum import Enum, auto
 from fnmatch import fnmatchcase
 from itertools import combinations, product
 
-from hydra_node.datasets.annotations import Segment, Tier, cutting
+from hydra_node.datasets.annotations import Segment, Tier, cutting, drafts
 
 
 class TierRole(Enum):
@@ -33,6 +33,9 @@ class TierRole(Enum):
     """Its name says nothing. Often it is that of a speaker."""
 
 
+_SPOKEN_ROLES = (TierRole.TRANSCRIPT, TierRole.WORDS, TierRole.LANGUAGE)
+
+
 class UnclearTiersError(ValueError):
     """It is unclear which of the tiers with these `names` hold the transcript."""
 
@@ -40,6 +43,9 @@ class UnclearTiersError(ValueError):
         self.names = list(dict.fromkeys(names))
         super().__init__(f"cannot tell which of the tiers {self.names} is the transcript")
 
+
+OVERLAP_MARK = "+"
+"""Ends the name of a tier that continues another with the segments that would overlap there, which ELAN forbids."""
 
 # An abbreviation counts only in lower case, where it could also be the initials of a speaker.
 _NAMES = {
@@ -67,6 +73,9 @@ _WORD = re.compile(r"[^\W\d_]+")
 _HUMP = re.compile(r"(?<=[a-z]{2})(?=[A-Z])")
 _WRITING_SYSTEM = re.compile(r"(?<=-txt)-.*")  # FLEx ends a name with a language's code, which can be any three letters
 _SERIAL = re.compile(r"\S*\d\d\S*|\S*[._-]\d+|\d+|.* 0\d+")
+_BELOW_WORDS = re.compile(r"(?<![a-z])(?:morph[a-z]*|mb|lemmas?|lexemes?|syll[a-z]*)(?![a-z])", re.I)
+_AFFIX = re.compile(r"[-=]\w\S*|\S*\w[-=]|=")
+_MIN_AFFIXES, _AFFIX_SHARE = 3, 0.25  # of a tier's words. Those that a speaker breaks off are far fewer.
 _PHONE_SECONDS, _WORD_SECONDS = 0.2, 0.6
 _MANY = 20  # segments, whose lengths then show what they are
 _MOST = 0.8
@@ -87,11 +96,16 @@ def role_of_name(name: str) -> TierRole:
 
 def role_of(tier: Tier) -> TierRole:
     """Return what a tier holds, by its name, or else by its type. Its texts can show that it is no transcript."""
-    named, typed = role_of_name(tier.name), role_of_name(tier.kind)
-    role = typed if named is TierRole.UNKNOWN or typed is TierRole.TRANSLATION else named
+    # Files of Hydra 0.7 have a type that is named like the tier of drafts. Renaming the tier accepts those too.
+    kind = "" if tier.kind in (drafts.TIER, drafts.ACCEPTED_TIER) else tier.kind
+    named, typed = role_of_name(tier.name), role_of_name(kind)
+    is_decided_by_type = typed is TierRole.TRANSLATION or (_BELOW_WORDS.search(kind) and named in _SPOKEN_ROLES)
+    role = typed if named is TierRole.UNKNOWN or is_decided_by_type else named
     filled = spoken(tier)
     if role in (TierRole.TRANSLATION, TierRole.ANALYSIS) or not filled:
         return role
+    if _are_morphemes(filled):
+        return TierRole.ANALYSIS
     is_brief = _usual_seconds(filled) < _PHONE_SECONDS and statistics.median(len(each.text) for each in filled) <= 3
     # A name such as `phrase` is also given to the tier that numbers the phrases, or that classifies them.
     is_plain = re.search("transcri|tx|text|subtitles", tier.name, re.I)
@@ -121,19 +135,22 @@ def as_speaker(name: str) -> str:
 def is_named(name: str, wanted: str) -> bool:
     """Return whether a tier's `name` is the one that a user wants: in full, before its "@", or as a pattern with *."""
     name, wanted = (unicodedata.normalize("NFC", each).strip().casefold() for each in (name, wanted))
-    return wanted in (name, name.partition("@")[0]) or ("*" in wanted and fnmatchcase(name, wanted))
+    spellings = (name, name.partition("@")[0], name.rstrip(OVERLAP_MARK))
+    return wanted in spellings or ("*" in wanted and fnmatchcase(name, wanted))
 
 
 def select(tiers: Sequence[Tier], wanted: Sequence[str]) -> list[Tier]:
     """Return the tiers that a user has named, or whose type the user has named.
 
-    A translation is returned only if it is called by its own name, and not for its type or for a pattern.
+    A translation is returned only if it is called by its own name, and not for its type or for a pattern. Nor are
+    Hydra's drafts returned for their type.
     """
     plain = [tier for tier in tiers if role_of(tier) is not TierRole.TRANSLATION]
+    typed = [tier for tier in plain if tier.kind and not tier.name.startswith((drafts.TIER, drafts.ACCEPTED_TIER))]
     found: set[int] = set()
     for each in wanted:
         by_name = [tier for tier in (plain if "*" in each else tiers) if is_named(tier.name, each)]
-        found.update(map(id, by_name or [tier for tier in plain if tier.kind and is_named(tier.kind, each)]))
+        found.update(map(id, by_name or [tier for tier in typed if is_named(tier.kind, each)]))
     return [tier for tier in tiers if id(tier) in found and spoken(tier)]
 
 
@@ -159,7 +176,7 @@ def choose(tiers: Sequence[Tier]) -> list[Tier]:
     # Projects give a type such as "text" to any tier, so a type alone does not outweigh a tier beside it.
     typed = [tier for tier in transcripts if role_of_name(tier.name) is TierRole.UNKNOWN]
     pairs = [*combinations(chosen, 2), *product(unknown, typed)]
-    if rivals := [tier.name for pair in pairs if run_together(*pair) for tier in pair]:
+    if rivals := [tier.name for pair in pairs if run_together(*pair) and not _are_lanes(*pair) for tier in pair]:
         raise UnclearTiersError(rivals)
     return chosen
 
@@ -204,6 +221,18 @@ def _is_copy(tier: Tier, original: Tier) -> bool:
     """Return whether a tier only repeats another under a new name, so that there is nothing to choose."""
     texts, originals = ([segment.text for segment in spoken(each)] for each in (tier, original))
     return tier.name != original.name and texts == originals and run_together(tier, original)
+
+
+def _are_lanes(first: Tier, second: Tier) -> bool:
+    """Return whether two tiers are one, which has been divided so that its segments do not overlap."""
+    return first.name != second.name and first.name.rstrip(OVERLAP_MARK) == second.name.rstrip(OVERLAP_MARK)
+
+
+def _are_morphemes(segments: Sequence[Segment]) -> bool:
+    """Return whether a tier's texts are divided as in an interlinear gloss, such as "walk -ed"."""
+    words = [word for each in segments for word in each.text.split()]
+    affixes = sum(bool(_AFFIX.fullmatch(word[:100])) for word in words)
+    return affixes >= max(_MIN_AFFIXES, _AFFIX_SHARE * len(words))
 
 
 def _are_numbers(segments: Sequence[Segment]) -> bool:

@@ -71,7 +71,7 @@ _CODECS = ("pcm_u8", "pcm_s16le", "pcm_s24le", "pcm_s32le", "pcm_f32le", "pcm_f6
 # FFmpeg goes by a file's content, not its name. Without these lists, a "clip.wav" could be a playlist that names
 # private files or URLs, whose sound would then be published, or could reach any of hundreds of rarely used decoders.
 _RESTRICTIONS = {
-    "format_whitelist": "wav,flac,mp3,ogg,webm,mp4,aac,amr,mpegts",
+    "format_whitelist": "wav,flac,mp3,ogg,webm,mp4,aac,amr,mpegts,nistsphere",
     "codec_whitelist": ",".join(_CODECS),
     "protocol_whitelist": "none",
     "max_streams": "32",  # an iPhone writes up to seven tracks of metadata into a video
@@ -115,8 +115,11 @@ class AudioFile:
         self._container: InputContainer | None = None
 
     @extras.explain_missing_imports()
-    def decode(self, part: Excerpt | None = None) -> Clip:
-        """Return a `part` of the recording, or all of it. The function `decode` describes the result and the errors."""
+    def decode(self, part: Excerpt | None = None, channel: int | None = None) -> Clip:
+        """Return a `part` of the recording, or all of it. The function `decode` describes the result and the errors.
+
+        The clip has only one `channel`, counted from 0, if that is given.
+        """
         import av
 
         if self._is_cut_off and not part:
@@ -129,9 +132,9 @@ class AudioFile:
             if part and (
                 self._is_cut_off or abs(duration - (part.end - part.start)) >= TOLERANCE_SECONDS or not duration
             ):
-                return _decode_part(container, part, is_cut_off=self._is_cut_off)
+                return _decode_part(container, part, channel, is_cut_off=self._is_cut_off)
             container = self._open() if kept else container
-            clip = _to_clip(_read_frames(container))
+            clip = _to_clip(_read_frames(container), channel=channel)
         except (av.FFmpegError, OSError, ValueError, OverflowError) as error:
             self.close()
             raise InvalidDataError(f"the audio is damaged or cut off ({error})", remedy=_COPY_AGAIN) from error
@@ -144,6 +147,10 @@ class AudioFile:
     def stated_seconds(self) -> float:
         """Return the length that the file states, which may be wrong, or 0. Raises InvalidDataError."""
         return (self._open().duration or 0) / _MICROSECONDS
+
+    def count_channels(self) -> int:
+        """Return the number of channels in the file's sound. Raises InvalidDataError."""
+        return _choose_track(self._open()).codec_context.layout.nb_channels
 
     def waveforms(self) -> Iterator[NDArray[np.float32]]:
         """Yield a recording of any length as consecutive stretches of some seconds, with values between -1 and 1.
@@ -251,7 +258,7 @@ def _cut_off_error() -> InvalidDataError:
     return InvalidDataError("the file is cut off before the end of its recording", remedy=_COPY_AGAIN)
 
 
-def _decode_part(container: InputContainer, part: Excerpt, *, is_cut_off: bool) -> Clip:
+def _decode_part(container: InputContainer, part: Excerpt, channel: int | None, *, is_cut_off: bool) -> Clip:
     """Decode only the frames around a part, so that its cost does not depend on the length of the file."""
     seconds = part.end - part.start
     if round(seconds, 3) > MAX_SECONDS:
@@ -279,7 +286,7 @@ def _decode_part(container: InputContainer, part: Excerpt, *, is_cut_off: bool) 
             f"the recording has no part from {part.start:g} s to {part.end:g} s", remedy=PARTS_REMEDY
         )
     skipped = max(0, round((start - time_of(frames[0])) * SAMPLE_RATE))
-    return _to_clip(frames, skipped, round(seconds * SAMPLE_RATE))
+    return _to_clip(frames, skipped, round(seconds * SAMPLE_RATE), channel)
 
 
 def _lead_seconds(container: InputContainer) -> float:
@@ -355,7 +362,9 @@ def _choose_track(container: InputContainer) -> AudioStream:
     return ordinary[0]
 
 
-def _to_clip(frames: Iterable[AudioFrame], skipped: int = 0, length: int = MAX_SAMPLES) -> Clip:
+def _to_clip(
+    frames: Iterable[AudioFrame], skipped: int = 0, length: int = MAX_SAMPLES, channel: int | None = None
+) -> Clip:
     import av
 
     # By default, each resampler starts a thread for every core, and keeps them until the garbage collector runs.
@@ -368,6 +377,8 @@ def _to_clip(frames: Iterable[AudioFrame], skipped: int = 0, length: int = MAX_S
     if not np.isfinite(channels).all():
         raise InvalidDataError("the audio has samples that are not finite")
     channels = channels[skipped : skipped + length]  # resampling may also round the length up
+    if channel is not None and channel < channels.shape[1]:  # a broadcast may change to mono on the way
+        channels = channels[:, [channel]]
     waveform = channels.mean(axis=1)
     # The mean of n unrelated channels has 1/n of their power. With much less, a badly wired one cancels the others.
     powers = channels.var(axis=0)

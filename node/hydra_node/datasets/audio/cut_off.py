@@ -6,23 +6,27 @@ size, and counts as whole.
 """
 
 import io
+import re
 from typing import BinaryIO
 
 TOLERANCE_SECONDS = 0.15
 """How much sound may be missing, because of rounded times, miscounted headers and the padding that encoders add."""
 
 _MAX_CHUNKS = 10_000
+_SPHERE_HEADER_BYTES = 1024  # the usual size, and the least
 _UNKNOWN_WAV_SIZE = 0x7FFF0000  # and above. SoX, GStreamer, arecord and FFmpeg each write another such number.
 _MP4_BOXES = (b"ftyp", b"wide", b"free", b"moov", b"moof", b"mdat")
 _OGG_PAGE_BYTES = 27 + 255 + 255 * 255
 
 
 def ends_early(file: BinaryIO) -> bool:
-    """Return whether a WAV, MP4, Ogg or Matroska file ends before the data that it has announced."""
+    """Return whether a WAV, SPHERE, MP4, Ogg or Matroska file ends before the data that it has announced."""
     size = file.seek(0, io.SEEK_END)
     start = _read(file, 0, 12)
     if start[:4] in (b"RIFF", b"RF64") and start[8:] == b"WAVE":
         return _wav_ends_early(file, size)
+    if start.startswith(b"NIST_1A"):
+        return _sphere_ends_early(file, size)
     if start[4:8] in _MP4_BOXES:
         return _mp4_ends_early(file, size)
     if start[:4] == b"OggS":
@@ -40,6 +44,16 @@ def mp3_states_length(file: BinaryIO) -> bool:
         if len(fields) >= 8:
             return bool(fields[3] & 1) and any(fields[4:8])
     return b"VBRI" in frame
+
+
+def _sphere_ends_early(file: BinaryIO, size: int) -> bool:
+    header = _read(file, 0, _SPHERE_HEADER_BYTES)
+    fields = {name: int(value) for name, value in re.findall(rb"(\w+) -i (\d{1,18})", header)}
+    if b"embedded-" in header:  # compressed, and so of any size
+        return False
+    frame_bytes = fields.get(b"channel_count", 1) * fields.get(b"sample_n_bytes", 1)
+    samples = fields.get(b"sample_count", 0) - TOLERANCE_SECONDS * fields.get(b"sample_rate", 0)
+    return _SPHERE_HEADER_BYTES + samples * frame_bytes > size
 
 
 def _wav_ends_early(file: BinaryIO, size: int) -> bool:

@@ -8,7 +8,7 @@ import io
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import cache, partial
 from itertools import islice
 from pathlib import Path
@@ -97,11 +97,18 @@ class MediaFiles:
         self._latest = None
         self._open_files.close()
 
-    def annotated_part(self, path: Path, times: Mapping[str, str]) -> Recording:
-        """Return the part between two `times` of a recording among `found`, or without times all of it."""
+    def annotated_part(self, path: Path, times: Mapping[str, str], channel: int | None = None) -> Recording:
+        """Return the part between two `times` of a recording among `found`, or without times all of it.
+
+        The part has only one `channel` of the recording, if that is given.
+        """
         self.listed.add(path)
         remedy = "correct the times, or check that the annotations belong to this recording"
-        return self._recording(self._root / path, times, path.name, remedy)
+        return self._recording(self._root / path, times, path.name, remedy, channel)
+
+    def open_recording(self, path: Path) -> audio.AudioFile:
+        """Return a recording among `found`, which stays open until another is needed."""
+        return self._open(self._root / path)
 
     def locate(self, path: Path) -> Path:
         """Return where a file among `found` is on this machine."""
@@ -134,13 +141,14 @@ class MediaFiles:
         naming = {self._options.image} if self._options.image else find_bare_names(first_rows, self.found)
         suffixes = () if self._options.image else self.suffixes
         time_columns = self._time_columns(dict.fromkeys(name for record in first_rows for name in record))
-        load = partial(self._load_cells, folder=folder, naming=naming, suffixes=suffixes, time_columns=time_columns)
+        timing = parts.Timing(time_columns, first_rows)
+        load = partial(self._load_cells, folder=folder, naming=naming, suffixes=suffixes, timing=timing)
         return by_record(
             batches, load, lambda each: bool(naming) or each.has(dict, bytes) or _names_files(each, suffixes)
         )
 
     def _load_cells(
-        self, rows: Records, *, folder: Path, naming: set[str], suffixes: tuple[str, ...], time_columns: list[str]
+        self, rows: Records, *, folder: Path, naming: set[str], suffixes: tuple[str, ...], timing: parts.Timing
     ) -> Records:
         """Load the files in the columns `naming`, and those that any cell names with one of the `suffixes`."""
         options = self._options
@@ -152,7 +160,7 @@ class MediaFiles:
             named = [name for name, cell in record.items() if name in naming or _ends_with(cell, suffixes)]
             for column in () if embedded else [name for name in named if name not in plain]:
                 written = record[column]
-                times = parts.times_in(record, time_columns)
+                times = timing.of(record, column, where)
                 if isinstance(written, str | int):
                     record[column] = self._load(str(written), folder, times, f"{where}, column {column!r}")
                 is_recording = isinstance(record[column], Recording)
@@ -199,25 +207,35 @@ class MediaFiles:
             self._report(f"reading the part of each recording that {' and '.join(times)} give; see --parts")
         return self._recording(path, times, cell)
 
-    def _recording(self, path: Path, times: Mapping[str, str], name: str, times_remedy: str = "") -> Recording:
-        decode = partial(self._decode, path, times, times_remedy)
-        return Recording(decode, name, tuple(times.values()), self._identify(path) if times else "")
+    def _recording(
+        self, path: Path, times: Mapping[str, str], name: str, times_remedy: str = "", channel: int | None = None
+    ) -> Recording:
+        decode = partial(self._decode, path, times, times_remedy, channel)
+        if not times:
+            return Recording(decode, name)
+        span = None
+        with suppress(InvalidDataError):  # `decode` raises it again, for its row
+            span = parts.to_excerpt(times)
+        return Recording(decode, name, tuple(times.values()), self._identify(path), span, channel)
 
-    def _decode(self, path: Path, times: Mapping[str, str], times_remedy: str) -> audio.Clip:
+    def _decode(self, path: Path, times: Mapping[str, str], times_remedy: str, channel: int | None) -> audio.Clip:
         """Return the clip of a row, and keep it on disk, so that later passes over the table need not decode it again.
 
         Args:
             path: The audio file.
             times: The row's cells in the two columns that delimit a part, by column. Empty for the whole file.
             times_remedy: Replaces the advice on how to write times in a table.
+            channel: The only channel to decode, or None for all.
 
         Raises:
             InvalidDataError: The file is unreadable, or does not have that part.
         """
-        kept = self._scratch / hashlib.sha256(ascii((path, times)).encode()).hexdigest()
+        kept = self._scratch / hashlib.sha256(ascii((path, times, channel)).encode()).hexdigest()
         if not kept.exists():
             try:
-                clip = self._open(path).decode(parts.to_excerpt(times) if times else None)
+                file = self._open(path)
+                is_whole = not times or ("" in times.values() and parts.is_whole(times, file.stated_seconds()))
+                clip = file.decode(None if is_whole else parts.to_excerpt(times), channel)
             except InvalidDataError as error:
                 if times_remedy and audio.PARTS_REMEDY in error.remedy:
                     raise InvalidDataError(error.what, remedy=times_remedy) from error

@@ -193,6 +193,11 @@ class Source:
         if sounds or not self._is_folder:
             exports = [path for path in paths if is_export(self._root / path, encoding)]
             found |= dict.fromkeys(exports, AnnotationFormat.ELAN_TEXT)
+        if sounds:
+            transcripts = [
+                path for path in paths if annotation_files.is_transcript_of_clip(self._root / path, encoding)
+            ]
+            found |= dict.fromkeys(transcripts, AnnotationFormat.LAB)
         if not found:
             return {}
         tables = [path for path in paths if format_of(path) in TABLES or format_of(path) == ".txt"]
@@ -295,9 +300,13 @@ class Source:
         if not listing and (len(sounds) > 1 or not tables):
             remedy = (
                 "add a metadata.csv with the columns file_name and text, and with start and end for parts of a long "
-                "recording; or name a folder that also has their .eaf, .TextGrid, .srt or .vtt files; "
+                "recording; or name a folder that also has their .eaf, .TextGrid, .srt or .vtt files, or for each "
+                "clip a .lab file with only its text; "
                 "or name a table to train on it alone"
             )
+            stems = {path.with_suffix("") for path in sounds}
+            if beside := [_shown(path) for path in texts if path.with_suffix("") in stems]:
+                remedy = f"if files such as {beside[0]} hold only what is said, give them the suffix .lab; or {remedy}"
             if present := [_shown(path) for path in tables if _is_metadata(path)]:
                 remedy = f"give {present[0]} a row for each, with a name such as {_shown(sounds[0])!r} and the text"
             raise InvalidDataError(

@@ -51,12 +51,16 @@ class Recording:
         name: The audio file's name, if there is one.
         times: For a part of a file, the cells that delimit it.
         source: For a part of a file, an ID of that file which does not reveal its name.
+        span: For a part of a file, where it lies. None if the times cannot be read, which `decode` then explains.
+        channel: The only channel of the file that is decoded, if the speaker has one.
     """
 
     decode: Callable[[], audio.Clip] = field(repr=False)
     name: str = ""
     times: tuple[str, ...] = ()
     source: str = ""
+    span: audio.Excerpt | None = None
+    channel: int | None = None
 
 
 class UnreadFile(str):

@@ -1,11 +1,13 @@
 """Recognize the files that annotate recordings, and parse each by its format."""
 
+import re
 from collections.abc import Sequence
+from contextlib import suppress
 from enum import IntEnum, auto
 from pathlib import Path
 
 from hydra_node.datasets import audio
-from hydra_node.datasets.annotations import Annotations, drafts, elan, elan_text, kaldi, praat, subtitles
+from hydra_node.datasets.annotations import Annotations, drafts, elan, elan_text, kaldi, lab, praat, subtitles
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers.parsing.archives import explain_read_errors
 from hydra_node.datasets.readers.parsing.files import File
@@ -13,6 +15,10 @@ from hydra_node.system import terminal
 
 MAX_BYTES = 128 * 1024 * 1024
 _START_BYTES = 8192
+_STATES_ENCODING = re.compile(
+    rb"""\s*+(?:<\?xml(?:[^>]*?\sencoding\s*=\s*["'](?P<name>[\w.-]+))?|WEBVTT|File type = "ooTextFile)"""
+)
+"""The start of a format that names its encoding, or else is in UTF-8."""
 
 
 class AnnotationFormat(IntEnum):
@@ -23,6 +29,7 @@ class AnnotationFormat(IntEnum):
     KALDI = auto()
     ELAN_TEXT = auto()
     SUBTITLES = auto()
+    LAB = auto()
 
 
 _BY_SUFFIX = {
@@ -42,9 +49,19 @@ def is_elan_text(path: Path, encoding: str = "") -> bool:
     """Return whether a file is ELAN's tab-delimited text, by its first lines."""
     if path.suffix.lower() not in (".txt", ".tsv", ".csv"):
         return False
+    with explain_read_errors(path.name):
+        return elan_text.is_export(_start_of(path, encoding))
+
+
+def is_transcript_of_clip(path: Path, encoding: str = "") -> bool:
+    """Return whether a file is a .lab file that holds only what is said in a recording."""
+    return path.suffix.lower() == lab.SUFFIX and not lab.has_times(_start_of(path, encoding))
+
+
+def _start_of(path: Path, encoding: str) -> str:
     with explain_read_errors(path.name), path.open("rb") as file:
         start = file.read(_START_BYTES)
-        return elan_text.is_export(start.decode(terminal.encoding_of(start, encoding), errors="replace"))
+    return start.decode(terminal.encoding_of(start, encoding), errors="replace")
 
 
 def is_timed_text(path: Path, encoding: str = "") -> bool:
@@ -54,9 +71,7 @@ def is_timed_text(path: Path, encoding: str = "") -> bool:
     """
     if not is_elan_text(path, encoding):
         return False
-    with path.open("rb") as file:
-        start = file.read(_START_BYTES)
-    is_marked = elan_text.has_own_marks(start.decode(terminal.encoding_of(start, encoding), errors="replace"))
+    is_marked = elan_text.has_own_marks(_start_of(path, encoding))
     beside = (each for each in path.parent.iterdir() if each.suffix.lower() in audio.SUFFIXES)
     return (is_marked and path.suffix.lower() == ".txt") or any(each.stem == path.stem for each in beside)
 
@@ -90,6 +105,8 @@ def parse(file: File, form: AnnotationFormat, variant: str = "") -> Sequence[Ann
                 ]
             case AnnotationFormat.ELAN_TEXT:
                 return elan_text.parse(read_text(file))
+            case AnnotationFormat.LAB:
+                return [lab.parse(read_text(file))]
             case AnnotationFormat.KALDI:
                 folder = file.name.removesuffix(kaldi.RECORDINGS_FILE)
                 others = (File(path, folder + path.name, file.context) for path in companions(file.path))
@@ -99,11 +116,21 @@ def parse(file: File, form: AnnotationFormat, variant: str = "") -> Sequence[Ann
 
 
 def read_text(file: File) -> str:
-    """Return the content of an annotation file. Raises InvalidDataError if it is too large, or is no text."""
+    """Return the content of an annotation file. Raises InvalidDataError if it is too large, or is no text.
+
+    `--encoding` may be meant for other files. So it applies to ELAN, Praat and WebVTT only if the file is not valid in
+    the encoding that it or its format states.
+    """
     if file.path.stat().st_size > MAX_BYTES:
         raise InvalidDataError(f"{file.name} exceeds {MAX_BYTES // 2**20} MiB", remedy="divide it into several files")
     with file.path.open("rb") as binary:
-        if binary.read(12) == b"ooBinaryFile":
-            raise InvalidDataError(f"{file.name} is in Praat's binary form", remedy=praat.SAVE_AS_TEXT)
+        start = binary.read(_START_BYTES)
+    if start.startswith(b"ooBinaryFile"):
+        raise InvalidDataError(f"{file.name} is in Praat's binary form", remedy=praat.SAVE_AS_TEXT)
+    if stated := _STATES_ENCODING.match(start):
+        name = (stated["name"] or b"utf-8").decode()
+        # A declaration that can be read byte by byte is not in UTF-16, whatever it says.
+        with suppress(UnicodeError, LookupError):  # `as_text` then reads the file, or names the faulty line
+            return file.path.read_bytes().decode("utf-8" if name.lower().startswith("utf") else name)
     with file.as_text() as text:
         return text.read()

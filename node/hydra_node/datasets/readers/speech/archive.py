@@ -8,6 +8,7 @@ import json
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from itertools import combinations
 from pathlib import Path
@@ -22,7 +23,7 @@ from hydra_node.datasets.readers.batches.rows import Records
 from hydra_node.datasets.readers.file_lookup import NameIndex
 from hydra_node.datasets.readers.media import AUDIO_COLUMN, MediaFiles
 from hydra_node.datasets.readers.parsing.files import File
-from hydra_node.datasets.readers.speech import annotation_files, pairing
+from hydra_node.datasets.readers.speech import annotation_files, channels, pairing
 from hydra_node.datasets.readers.speech.annotation_files import AnnotationFormat
 
 _SHOWN = 12
@@ -78,6 +79,8 @@ class AnnotatedRecordings:
         self._read_tiers = Counter[str]()
         self._other_tiers: dict[str, None] = {}
         self._has_speakers = False
+        self._solos: dict[Path, channels.Solos] = {}
+        self._channels: dict[Path, dict[str, int]] = {}
         self._cut = self._aligned_count = 0
         with spool.open("w", encoding="ascii") as rows:
             for recording, claims in self._pair().items():
@@ -90,11 +93,26 @@ class AnnotatedRecordings:
     def __iter__(self) -> Records:
         """Yield the location and the cells of each part."""
         with self._spool.open(encoding="ascii") as rows:
-            for where, recording, start, end, text, speaker, _ in map(json.loads, rows):
+            for where, recording, start, end, text, speaker, tier in map(json.loads, rows):
+                voice = channels.voice_of(Segment(start, end, text, speaker, tier))
+                channel = self._channels_of(Path(recording)).get(voice)
                 is_whole = (start, end) == (0, math.inf)
                 times = {} if is_whole else {"start": str(round(start, 3)), "end": str(round(end, 3))}
                 cells = (times or {"start": "", "end": ""}) | ({"speaker": speaker} if self._has_speakers else {})
-                yield where, {**cells, "text": text, AUDIO_COLUMN: self._media.annotated_part(Path(recording), times)}
+                part = self._media.annotated_part(Path(recording), times, channel)
+                yield where, {**cells, "text": text, AUDIO_COLUMN: part}
+        if separate := [path.name for path, found in self._channels.items() if found]:
+            self._report(
+                f"took each speaker's own channel in {len(separate):,} recording(s) in which people speak at the same "
+                f"time: {abbreviate(separate, _SHOWN)}"
+            )
+
+    def _channels_of(self, recording: Path) -> Mapping[str, int]:
+        """Return the channel of each speaker who has one in a recording. It is measured when it is first needed."""
+        if solos := self._solos.pop(recording, None):
+            with suppress(InvalidDataError):  # the same fault is then named for each part that it affects
+                self._channels[recording] = channels.assign(self._media.open_recording(recording), solos)
+        return self._channels.get(recording, {})
 
     def _pair(self) -> dict[Path, list[_Claim]]:
         """Return the annotations to read for each recording."""
@@ -133,6 +151,7 @@ class AnnotatedRecordings:
             self._files_left_out[_NO_TRANSCRIPT] += [each.path.as_posix() for each in claims]
         self._other_tiers |= {tier.name: None for tier in present if tiers.spoken(tier)}
         parts = [(each, claim) for claim, tier in read for each in self._segments(tier, present, claim, recording)]
+        self._solos[recording] = channels.find_solos(_all_speech(owners, read))
         for segment, claim in sorted(parts):
             self._has_speakers |= bool(segment.speaker)
             self._read_tiers[segment.tier] += 1
@@ -163,9 +182,18 @@ class AnnotatedRecordings:
         return read
 
     def _refuse_versions(self, owners: Sequence[tuple[_Claim, Tier]]) -> None:
-        """Raise InvalidDataError if two files have the same tier for the same speech, which `--tier` cannot settle."""
+        """Raise InvalidDataError if two tiers of one name have the same speech, which `--tier` cannot settle."""
         for (claim, tier), (other_claim, other) in combinations(owners, 2):
-            if claim != other_claim and tier.name == other.name and tiers.run_together(tier, other):
+            if tier.name.casefold() != other.name.casefold() or not tiers.run_together(tier, other):
+                continue
+            if claim == other_claim:
+                beginnings = " and ".join(repr(tiers.spoken(each)[0].text[:40]) for each in (tier, other))
+                raise InvalidDataError(
+                    f"{self._name(claim)} has two tiers of the same name, {tier.name[:80]!r}, for the same speech; "
+                    f"they begin {beginnings}",
+                    remedy="rename the one that is not the transcript, for example to words or translation",
+                )
+            if tier.name == other.name:
                 raise InvalidDataError(
                     f"{self._name(claim)} and {self._name(other_claim)} both transcribe the same speech",
                     remedy="move one of them out of the folder",
@@ -240,6 +268,16 @@ class AnnotatedRecordings:
 
     def _name(self, claim: _Claim) -> str:
         return self._files[claim.path][0].name
+
+
+def _all_speech(owners: Sequence[tuple[_Claim, Tier]], read: Sequence[tuple[_Claim, Tier]]) -> Iterator[Segment]:
+    """Yield the segments of the tiers that are `read`, and those of any other speakers, whom `--tier` has left out."""
+    voices = {channels.voice_of(each) for _, tier in read for each in tier.segments}
+    for claim, tier in owners:
+        is_read = any(tier is each for _, each in read)
+        if is_read or tiers.role_of(tier) in (tiers.TierRole.TRANSCRIPT, tiers.TierRole.UNKNOWN):
+            said = (each for each in tiers.spoken(tier) if is_read or channels.voice_of(each) not in voices)
+            yield from (_shifted(each, claim.pairing.offset) for each in said)
 
 
 def _shifted(segment: Segment, seconds: float) -> Segment:

@@ -1,8 +1,8 @@
 """Keep out of the transcripts of recordings what nobody has said: translations, and marks such as "[laughs]"."""
 
-from collections import Counter
-from collections.abc import Mapping
-from typing import Any
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any, NamedTuple
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.annotations import marks, tiers
@@ -12,7 +12,17 @@ from hydra_node.datasets.readers import ReadOptions, Report, column_names, colum
 from hydra_node.datasets.readers.batches.rows import Record, Records
 
 _MAX_DOUBLED_SHARE = 0.1  # of the parts. A few with two texts are a slip.
+_MIN_OVERLAP_SECONDS = 0.25  # about a syllable. Less is a margin around the speech.
 _MAX_COUNTED = 1000  # different marks or tiers
+
+
+class _Span(NamedTuple):
+    """Where a part lies in its recording, in seconds, and who speaks. Without a `channel`, the part has all of them."""
+
+    start: float
+    end: float
+    speaker: str
+    channel: int | None
 
 
 def clean(records: Records, source_name: str, options: ReadOptions, report: Report) -> Records:
@@ -75,12 +85,13 @@ class _Marks:
 
 
 class _Parts:
-    """Chooses among the rows that are parts of recordings by their tier, and notices parts that have several texts."""
+    """Chooses among the rows that are parts of recordings by their tier, and notices doubled texts and overlaps."""
 
     def __init__(self, source_name: str, options: ReadOptions) -> None:
         self._source_name = source_name
         self._wanted = options.tier
         self._texts: dict[int, int] = {}  # a hash of the first text, by a hash of its part
+        self._spans = defaultdict[tuple[str, str], set[_Span]](set)
         self._doubled = 0
         self._example = ""
         self._read = Counter[str]()
@@ -101,6 +112,9 @@ class _Parts:
                 if not audio.speaker_columns(record):
                     record["speaker"] = tiers.speaker_in(tier)
         if text := record[column].strip():
+            if recording.span:
+                span = _Span(*recording.span, _speaker(record), recording.channel)
+                self._spans[recording.name, recording.source].add(span)
             part = hash((recording.name, recording.source, recording.times, _speaker(record)))
             if self._texts.setdefault(part, hash(text)) != hash(text):
                 self._doubled += 1
@@ -130,6 +144,29 @@ class _Parts:
             )
         if self._skipped:
             report(f"left out {self._skipped.total():,} row(s) of other tiers: {abbreviate(list(self._skipped))}")
+        self._report_overlaps(report)
+
+    def _report_overlaps(self, report: Report) -> None:
+        found = [
+            f"{name[-40:]} from {span.start:g} s"
+            for (name, _), spans in self._spans.items()
+            for span in sorted(set(_overlapping(spans)), key=lambda each: each.start)
+        ]
+        if found:
+            report(
+                f"WARNING: {len(found):,} part(s) overlap another, so their clips may have words that their "
+                f"transcripts lack: {abbreviate(found, 5)}; remove those in which another voice is as loud"
+            )
+
+
+def _overlapping(spans: Collection[_Span]) -> Iterator[_Span]:
+    """Yield those parts of one recording that share more than a margin with another, some of them repeatedly."""
+    for channel in {each.channel for each in spans}:
+        latest, *others = sorted((each for each in spans if each.channel in (channel, None)), key=lambda each: each[:3])
+        for span in others:
+            if min(span.end, latest.end) - span.start > _MIN_OVERLAP_SECONDS:
+                yield from (latest, span)
+            latest = max(latest, span, key=lambda each: each.end)
 
 
 def _is_wanted(tier: str, wanted: str) -> bool:
