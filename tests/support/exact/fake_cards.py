@@ -70,7 +70,7 @@ def install(replace, *fakes):
             return FakeExecutor(frozen, device, by_name[device])
         return backends.executor(frozen, device, threads, cache_weights=cache_weights)
 
-    replace(device_names, "_has_nvidia_driver", lambda: True)
+    replace(device_names, "has_nvidia_driver", lambda: True)
     replace(extras, "MODULES", extras.MODULES | {extras.Extra.GPU: ()})
     replace(cards, "cards_of", lambda driver: listed if driver == "cuda" else [])
     replace(devices, "_check_card", lambda _name: None)

@@ -119,7 +119,7 @@ def test_a_busy_card_is_named(nvml):
 
 
 def test_a_machine_without_a_card_has_no_line_in_its_status(monkeypatch, tmp_path):
-    monkeypatch.setattr(device_names, "_has_nvidia_driver", bool)
+    monkeypatch.setattr(device_names, "has_nvidia_driver", bool)
     assert Client(Config(home=tmp_path)).volunteer.status().cards == []
 
 

@@ -79,7 +79,7 @@ def busy_reason(share: float) -> str:
 @functools.cache
 def nvidia_models() -> str:
     """Return the models of this machine's NVIDIA cards, or "" if it lacks their driver. This needs no extra."""
-    if not device_names._has_nvidia_driver():
+    if not device_names.has_nvidia_driver():
         return ""
     models = []
     if program := shutil.which("nvidia-smi"):  # which comes with the driver

@@ -47,11 +47,12 @@ def drivers_of(device: str) -> set[str]:
     only on request, since no card of another vendor has run its kernels. Raises HydraError for an invalid name.
     """
     if device == AUTO:
-        return {"cuda"} if _has_nvidia_driver() and extras.installed(extras.Extra.GPU) else set()
+        return {"cuda"} if has_nvidia_driver() and extras.installed(extras.Extra.GPU) else set()
     return {name.partition(":")[0] for name in split(device) if ":" in name}
 
 
-def _has_nvidia_driver() -> bool:
+def has_nvidia_driver() -> bool:
+    """Return whether NVIDIA's driver is installed on this machine, without loading it."""
     if sys.platform == "win32":
         return ctypes.util.find_library("nvcuda") is not None
     return any(Path(file).exists() for file in _NVIDIA_FILES)

@@ -53,7 +53,7 @@ def test_auto_takes_every_card_that_passes_its_tests(monkeypatch, caplog):
 
 
 @pytest.mark.parametrize(
-    "lack", ["device_names._has_nvidia_driver = bool", "extras.MODULES[extras.Extra.GPU] = ('absent',)"]
+    "lack", ["device_names.has_nvidia_driver = bool", "extras.MODULES[extras.Extra.GPU] = ('absent',)"]
 )
 def test_auto_loads_and_says_nothing_without_the_driver_or_the_extra(lack):
     script = f"""
@@ -61,7 +61,7 @@ import sys
 from hydra_node.compute.exact import devices
 from hydra_node.system import extras
 from hydra_node.system.sandbox import device_names
-device_names._has_nvidia_driver = lambda: True
+device_names.has_nvidia_driver = lambda: True
 {lack}
 print(devices.resolve("auto"), [name for name in sys.modules if "cuda" in name or "opencl" in name])
 """
