@@ -53,7 +53,8 @@ class CardFault(NamedTuple):
 
 def wrong_result(what: str) -> WrongResultError:
     """Return the error for a card that has computed a wrong bit, with the remedy. `what` says how that was found."""
-    return WrongResultError(what, remedy="undo any overclocking, update the driver, and run: hydra-node doctor")
+    remedy = "undo any overclocking and update the driver, or report this with the output of hydra-node doctor"
+    return WrongResultError(what, remedy=remedy)
 
 
 class GuardedExecutor(Executor):

@@ -10,15 +10,15 @@ import numpy as np
 from blake3 import blake3
 
 from hydra_node.compute.exact.constants import LEVELS
-from hydra_node.compute.exact.execution import WrongResultError
 from hydra_node.compute.exact.fused.instructions import CANONICALIZE, OPCODES
 from hydra_node.compute.exact.gpu import cards, products
 from hydra_node.compute.exact.gpu import launches as ir
 from hydra_node.compute.exact.gpu.access import Access
-from hydra_node.compute.exact.gpu.compiler import REMEDY, compiler_for
+from hydra_node.compute.exact.gpu.compiler import compiler_for
 from hydra_node.compute.exact.gpu.renderer import render
 from hydra_node.compute.exact.gpu.runtime import DeviceAddress
 from hydra_node.compute.exact.graph import ELEMENTWISE, Array, DType, Operator
+from hydra_node.compute.exact.guard import wrong_result
 
 SWEEP_SIZE = 1 << 20
 """The number of floats in one round of the sweep."""
@@ -43,7 +43,7 @@ def check_card(name: str) -> None:
     """
     rounds = max(SWEEP_DIGESTS) if cards.find(name).is_gpu else min(SWEEP_DIGESTS)
     if blake3(_sweep(name, rounds).tobytes()).hexdigest() != SWEEP_DIGESTS[rounds]:
-        raise WrongResultError("it computes a function such as exp wrongly for some numbers", remedy=REMEDY)
+        raise wrong_result("it computes a function such as exp wrongly for some numbers")
     compiler = compiler_for(name)
     compiler.prepare(products.kernels_for(compiler.runtime.target))
 

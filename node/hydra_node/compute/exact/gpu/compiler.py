@@ -12,16 +12,14 @@ from typing import Any
 import numpy as np
 
 from hydra_node.compute.exact.constants import NAN_BITS
-from hydra_node.compute.exact.execution import WrongResultError, cancellation_check
+from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.compute.exact.gpu import cards, emulation, placement, products, renderer
 from hydra_node.compute.exact.gpu import launches as ir
 from hydra_node.compute.exact.gpu.miniature import Miniature
 from hydra_node.compute.exact.gpu.runtime import BoundCall, DeviceAddress, Runtime
 from hydra_node.compute.exact.gpu.source import Kernel, KernelCall
 from hydra_node.compute.exact.graph import Array
-
-REMEDY = "undo any overclocking and update the driver, or report this with the output of hydra-node doctor"
-"""What the owner of a GPU that computes wrongly can do."""
+from hydra_node.compute.exact.guard import wrong_result
 
 
 class KernelCompiler:
@@ -68,7 +66,7 @@ class KernelCompiler:
         for buffer, expected in miniature.contents.items():
             tidy = _defined_lines if buffer in packed else _canonical if buffer in miniature.floats else np.asarray
             if not np.array_equal(tidy(computed[buffer]), tidy(expected)):
-                raise WrongResultError("one of its kernels gives other bits than the CPU", remedy=REMEDY)
+                raise wrong_result("one of its kernels gives other bits than the CPU")
 
 
 @functools.cache
