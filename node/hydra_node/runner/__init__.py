@@ -1,6 +1,6 @@
 """Runs a training job on this machine: it executes the job's program, stores its steps, and replays them for audits.
 
-Start at `sandbox`, which runs a stranger's program in a child process (`sandboxed`) within limits on time and memory.
+Start at `sandbox`, which runs a stranger's program in a child process (`sandboxed`) within a `budget`.
 `journal` stores recent steps and exchanges them with peers, `checkpoints` keeps whole training states, and `disk` holds
 a trainer's files within the node's quota.
 

@@ -14,7 +14,7 @@ from hydra_node.compute.engine.workload import TrainingWorkload, WorkerOptions
 from hydra_node.compute.exact import devices
 from hydra_node.compute.exact.guard import CardFault
 from hydra_node.gateway.protocol import result_digest
-from hydra_node.runner import sandbox as limits
+from hydra_node.runner import budget as limits
 from hydra_node.runner.local_training import run_stoppable, train_alone
 from hydra_node.runner.sandbox import CacheGrant, JobSandbox, TooSlowWithoutGpuError
 from hydra_node.system import extras

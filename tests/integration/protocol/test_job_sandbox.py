@@ -52,7 +52,7 @@ def program(ipfs: IpfsClient) -> Program:
 
 @pytest.fixture
 def sandbox(monkeypatch: pytest.MonkeyPatch) -> Iterator[JobSandbox]:
-    monkeypatch.setattr("hydra_node.runner.sandbox.RESERVE_SECONDS", 0.5)
+    monkeypatch.setattr("hydra_node.runner.budget.RESERVE_SECONDS", 0.5)
     with JobSandbox() as sandbox:
         yield sandbox
 
@@ -97,7 +97,7 @@ def test_a_runaway_job_is_dropped_and_leaves_no_process(
     ipfs: IpfsClient, program: Program, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, *, effect: str, reason: str
 ) -> None:
     if effect == "hang":
-        monkeypatch.setattr("hydra_node.runner.sandbox.RESERVE_SECONDS", 0.5)
+        monkeypatch.setattr("hydra_node.runner.budget.RESERVE_SECONDS", 0.5)
     hostile.sabotage(monkeypatch, tmp_path, (GRADIENT, "", effect))
     children = set(psutil.Process().children())
     with JobSandbox() as sandbox:
@@ -118,7 +118,7 @@ def test_many_small_overruns_add_up(ipfs: IpfsClient, program: Program, sandbox:
 def test_tracing_outlasts_a_gradient_that_is_slower_than_counted(
     ipfs: IpfsClient, program: Program, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("hydra_node.runner.sandbox.RESERVE_SECONDS", 0.1)
+    monkeypatch.setattr("hydra_node.runner.budget.RESERVE_SECONDS", 0.1)
     with JobSandbox(extra_seconds=tracing.EXTRA_SECONDS) as sandbox:
         sandbox.open(ipfs, program.spec, WorkerOptions())
         sandbox.compute(partial(hostile.compute_for, 0.5), buckets=[])

@@ -45,7 +45,7 @@ def opened(monkeypatch: pytest.MonkeyPatch) -> Opened:
         return model, samples
 
     monkeypatch.setattr(JobSandbox, "open", recording)
-    monkeypatch.setattr("hydra_node.runner.sandbox.RESERVE_SECONDS", 1.0)
+    monkeypatch.setattr("hydra_node.runner.budget.RESERVE_SECONDS", 1.0)
     return seen
 
 
