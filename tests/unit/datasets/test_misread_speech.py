@@ -229,6 +229,11 @@ def test_an_ordinary_table_is_no_export(text):
     assert not elan_text.is_export(text)
 
 
+def test_a_short_export_with_a_bad_time_is_known_by_its_row_of_a_file(tmp_path):
+    with pytest.raises(InvalidDataError, match="line 3: 'n/a' is no time"):
+        read(tmp_path, {"all.txt": 'Title\n"#a.eaf"\ntx\tAnn\tn/a\t3.0\tso\ntx\tAnn\t4.0\t6.0\tit goes\n'})
+
+
 @pytest.mark.parametrize("gap", "\t\n")
 def test_a_text_that_a_spreadsheet_has_quoted_is_not_cut_short(gap):
     with pytest.raises(ValueError, match="line 2 has a tab or a line break within a text"):

@@ -76,7 +76,7 @@ class _Origin(NamedTuple):
 def is_export(start: str) -> bool:
     """Return whether a file that begins with the text `start` has the shape of ELAN's tab-delimited text."""
     lines = _lines(start)
-    if any(_is_heading(line) for line in lines):
+    if any(_is_heading(line) or (line.links and _has_times(line)) for line in lines):
         return True
     whole = lines[:-1] or lines  # the last may be cut off
     return 2 * sum(map(_has_times, whole)) > len(whole)
