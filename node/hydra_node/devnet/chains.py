@@ -35,7 +35,7 @@ MNEMONIC_VARIABLE = "DEVNET_MNEMONIC"
 DEV_ACCOUNTS = 10
 DEV_ETHER = 1_000_000
 CHAIN_ID = 1337
-GAS_LIMIT = 30_000_000
+GAS_LIMIT = 60_000_000  # of a block, as on Ethereum
 START_SECONDS = 60.0
 _INSTALL_REMEDY = "use the built-in --chain embedded, or run `make install` in a checkout and use its hydra-node"
 

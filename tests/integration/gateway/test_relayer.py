@@ -4,15 +4,18 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import count
 from pathlib import Path
 
 import pytest
+from eth_account import Account
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.tx import sender
+from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.gateway.data.budget import BudgetedRelayer, ResourceAmounts, UnsignedUpload
 from hydra_node.gateway.data.relayer import DAY_SECONDS
@@ -158,6 +161,41 @@ async def test_a_withdrawal_that_has_reverted_on_the_chain_is_not_paid_for_again
         with pytest.raises(RelayRefusedError, match="has failed on the chain"):
             await asyncio.to_thread(each.revoke, scene.campaign, visitor.address, commitment, signature)
     assert client.rpc.balance_of(client.address) == ether
+
+
+async def test_an_account_whose_code_refuses_its_signature_is_told_at_once(scene: Scene) -> None:
+    client, visitor = scene.client, phone(1)
+
+    def delegate_to(contract: str) -> None:
+        fields = {"chainId": client.rpc.chain_id, "address": contract}
+        signed = Account.sign_authorization(fields | {"nonce": next(nonces)}, bytes([1]) * 32)
+        eth = client.rpc.w3.eth
+        fees = {"gas": 100_000, "maxFeePerGas": 10**10, "maxPriorityFeePerGas": 10**9, "chainId": client.rpc.chain_id}
+        call = {"to": client.address, "nonce": eth.get_transaction_count(helper.address), "authorizationList": [signed]}
+        eth.wait_for_transaction_receipt(eth.send_raw_transaction(helper.sign_transaction(fees | call).raw_transaction))
+
+    helper, nonces = Account.from_key(bytes([9]) * 32), count()
+    client.send(actions.gas_transfer(helper.address, 10**16))
+    async with BudgetedRelayer(scene.host, client, AMPLE).running() as relayer:
+        await scene.opened(relayer)
+        first = scene.draft(relayer, 1)
+        await asyncio.to_thread(accept, relayer, first, 1)
+        await scene.reach(relayer, "revealed")
+        commitment = first.submission.commitment
+        signature = visitor.sign_typed_data(revoke_authorization(client, scene.campaign, commitment))
+        withdraw = partial(relayer.revoke, scene.campaign, visitor.address, commitment, signature)
+
+        delegate_to(client.token.address)  # which has no isValidSignature
+        for request in (partial(accept, relayer, scene.draft(relayer, 1, data=2), 1), withdraw):
+            with pytest.raises(RelayRefusedError, match="smart account"):
+                await asyncio.to_thread(request)
+        assert len(relayer.submissions) == 1
+
+        # PUSH4 0x1626ba7e, shifted to the left and returned, after the nine bytes that deploy it.
+        agreeing = bytes.fromhex("600e8060095f395ff3" + "631626ba7e60e01b5f5260205ff3")
+        delegate_to(client.send(ContractCall("creation", None, agreeing)).contract)
+        await asyncio.to_thread(withdraw)
+        await scene.reach(relayer, "revoked")
 
 
 async def test_withdrawing_does_not_renew_an_invitation_without_end(scene: Scene) -> None:

@@ -22,6 +22,7 @@ from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.chain.contracts.verification import check_operator, check_window
 from hydra_node.chain.deployment import Deployment, Origin
 from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.tx import state_prices
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.tracker import simulate
 from hydra_node.chain.tx.transactions import TIMEOUT, ContractCall, Receipt
@@ -29,9 +30,9 @@ from hydra_node.errors import HydraError
 from hydra_node.system import release
 
 _TOKEN_DECIMALS = range(3, 19)  # so that the smallest fee is above zero, and amounts fit into 96 bits
-# Gas cannot be estimated before a transaction's dependencies are mined, so these are upper bounds.
+# Gas cannot be estimated before a transaction's dependencies are mined, so these are upper bounds at the base prices.
 _CREATION_GAS = 1_500_000
-_CREATION_GAS_PER_BYTE = 250
+_CREATION_GAS_PER_BYTE = 50  # for the transaction's data, besides the chain's price of code
 _WIRING_GAS = 400_000
 _TRANSFER_GAS = 100_000
 
@@ -72,15 +73,16 @@ def deploy(
     values = _values(rpc, sender.address, parameters or Parameters())
     # Titles are part of a call's identity, so contracts of a run with other parameters are never mixed in.
     label = keccak(json.dumps(plan.addresses_of(sender.address, values)).encode())[:4].hex()
+    prices = state_prices.measure(rpc)
     with sender.batch() as batch:
 
         def submit(call: ContractCall) -> int:
             return sender.submit(batch, replace(call, title=f"{call.title} (deployment {label})")).nonce
 
         code = bytes.fromhex(load("Factory").bytecode.removeprefix("0x"))
-        nonce = submit(ContractCall("creation of Factory", None, code, gas=_CREATION_GAS))
+        nonce = submit(ContractCall("creation of Factory", None, code, gas=_creation_gas(code, prices)))
         factory = creation_address(sender.address, nonce)
-        for call in _calls(factory, plan.contracts_of(factory, values)):
+        for call in _calls(factory, plan.contracts_of(factory, values), prices):
             submit(call)
         receipts = sender.wait(batch, timeout=timeout)
         # Still within the batch, so that a failure to save the file does not cost a second deployment.
@@ -124,13 +126,19 @@ def _values(rpc: Rpc, deployer: str, parameters: Parameters) -> dict[str, int | 
     return parameters.values(deployer, decimals)
 
 
-def _calls(factory: str, contracts: Sequence[plan.PlannedContract]) -> Iterator[ContractCall]:
+def _creation_gas(code: bytes, prices: state_prices.StatePrices) -> int:
+    return prices.scale(_CREATION_GAS) + (prices.code_byte + _CREATION_GAS_PER_BYTE) * len(code)
+
+
+def _calls(
+    factory: str, contracts: Sequence[plan.PlannedContract], prices: state_prices.StatePrices
+) -> Iterator[ContractCall]:
     addresses = {contract.name: contract.address for contract in contracts}
     for contract in contracts:
         creation = encode_call("Factory", "create", (contract.code,))
-        gas = _CREATION_GAS + _CREATION_GAS_PER_BYTE * len(creation)
-        yield ContractCall(f"creation of {contract.name}", factory, creation, gas=gas)
+        yield ContractCall(f"creation of {contract.name}", factory, creation, gas=_creation_gas(creation, prices))
         if contract.controllers:
             controllers = [addresses[name] for name in contract.controllers]
             wiring = encode_call(contract.name, "setControllers", (controllers,))
-            yield ContractCall(f"{contract.name}.setControllers", contract.address, wiring, gas=_WIRING_GAS)
+            gas = prices.scale(_WIRING_GAS)
+            yield ContractCall(f"{contract.name}.setControllers", contract.address, wiring, gas=gas)

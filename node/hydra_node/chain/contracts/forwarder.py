@@ -21,7 +21,7 @@ from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.chain.wallet.signatures import typed_data
 
 MOVE_GAS = 250_000
-"""The gas limit of a move, including its permit."""
+"""The gas limit of a move, including its permit, at `state_prices.BASE_PRICES`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,6 +22,7 @@ class _Block(TypedDict):
     parentHash: NotRequired[_Hash]
     timestamp: _Quantity
     chainTime: NotRequired[_Quantity]
+    gasLimit: NotRequired[_Quantity]
     baseFeePerGas: NotRequired[_Quantity]
 
 

@@ -30,6 +30,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
 from hydra_node.chain.rpc.retry import RetryPolicy
+from hydra_node.chain.tx import state_prices
 from hydra_node.chain.tx.fees import (
     DEFAULT_MAX_FEE,
     TRANSFER_GAS,
@@ -42,7 +43,7 @@ from hydra_node.chain.tx.fees import (
     market_fees,
 )
 from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Outbox, OutboxEntry, TxAttempt, TxState, warn_on_failure
-from hydra_node.chain.tx.tracker import MAX_TRANSACTION_GAS, Tracker, simulate
+from hydra_node.chain.tx.tracker import Tracker, simulate
 from hydra_node.chain.tx.transactions import (
     TIMEOUT,
     ContractCall,
@@ -246,6 +247,7 @@ class Sender:
                 key, an identical call is resumed if its outcome was never reported.
             timeout: The seconds to wait for the outcome. A daemon, which outlasts any outage, then warns and waits on.
             is_capped: Whether the call's `gas` is also the most that it may use, as when it runs a stranger's code.
+                On a chain that charges more for new state than `state_prices.BASE_PRICES`, the cap rises as much.
 
         Returns:
             The receipt of the successful transaction.
@@ -476,7 +478,9 @@ class Sender:
                 self.outbox.mark_reported([earlier.number])  # it had no effect, so the call can be sent again
         gas = simulate(self._rpc, self.address, call)
         if is_capped and gas > (self._with_data_gas(call).gas or 0):
-            raise RevertedError(call.title, "OutOfGas", {}, f"it needs more than {call.gas:,} gas")
+            cap = state_prices.measure(self._rpc).scale(call.gas or 0)
+            if gas > (self._with_data_gas(replace(call, gas=cap)).gas or 0):
+                raise RevertedError(call.title, "OutOfGas", {}, f"it needs more than {cap:,} gas")
         return replace(call, gas=gas)
 
     def _find_earlier(self, call: ContractCall, key: str | None) -> OutboxEntry | None:
@@ -488,7 +492,7 @@ class Sender:
     def _with_data_gas(self, call: ContractCall) -> ContractCall:
         assert call.gas is not None
         gas = call.gas + data_gas(self._rpc, self.address, call.data)
-        return replace(call, gas=min(gas, MAX_TRANSACTION_GAS))
+        return replace(call, gas=state_prices.fit(self._rpc, gas))
 
     def _affordable_fees(self, call: ContractCall, market: Fees) -> Fees:
         """Return fees within the cap and the balance. After signing, a rejection could no longer be trusted."""

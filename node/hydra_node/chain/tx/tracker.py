@@ -22,6 +22,7 @@ from hydra_node.chain.events.logs import BlockReplacedError, LogDecoder
 from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import INSUFFICIENT_FUNDS, RpcError
+from hydra_node.chain.tx import state_prices
 from hydra_node.chain.tx.outbox import Outbox, OutboxEntry, TxAttempt, TxState, warn_on_failure
 from hydra_node.chain.tx.transactions import (
     ContractCall,
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
     from web3.types import BlockIdentifier, TxReceipt
 
 
-MAX_TRANSACTION_GAS = 2**24  # EIP-7825
 _GAS_PERCENT = 120  # of the estimate, since the state may change before the call is mined
 
 
@@ -62,9 +62,9 @@ def simulate(rpc: Rpc, sender: str, call: ContractCall) -> int:
         if error.matches(INSUFFICIENT_FUNDS):
             raise InsufficientFundsError(rpc.chain_id, sender, call.title) from None
         raise TransactionRejectedError(f"cannot send {call.title}: {error.what}") from None
-    if estimate > MAX_TRANSACTION_GAS:
+    if (most := state_prices.fit(rpc, estimate)) < estimate:
         raise TransactionRejectedError(
-            f"{call.title} needs {estimate:,} gas", expected=f"at most {MAX_TRANSACTION_GAS:,} in one transaction"
+            f"{call.title} needs {estimate:,} gas", expected=f"at most {most:,} in one transaction"
         )
     return max(call.gas or 0, estimate * _GAS_PERCENT // 100)
 

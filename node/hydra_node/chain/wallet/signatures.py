@@ -7,6 +7,7 @@ import hydra_node.chain.preload
 
 from eth_account import Account
 from eth_account.messages import SignableMessage, encode_defunct, encode_typed_data
+from eth_hash.auto import keccak
 from eth_keys.exceptions import BadSignature
 from eth_utils.exceptions import ValidationError
 
@@ -38,6 +39,12 @@ def typed_data(domain: Mapping[str, object], primary: str, fields: Sequence[tupl
 def domain_separator(domain: Mapping[str, object]) -> bytes:
     """Return the EIP-712 hash of a `domain`, which a contract reports as its DOMAIN_SEPARATOR."""
     return bytes(encode_typed_data(full_message=typed_data(domain, "Empty", [])).header)
+
+
+def typed_data_hash(typed: Mapping[str, Any]) -> bytes:
+    """Return the 32 bytes that a wallet signs for a full EIP-712 message."""
+    message = encode_typed_data(full_message=dict(typed))
+    return keccak(b"\x19" + message.version + message.header + message.body)
 
 
 def recover_signer(message: bytes, signature: bytes) -> str | None:

@@ -229,7 +229,7 @@ class EthApi:
     """
 
     def __init__(self, producer: BlockProducer, max_gas: int = GAS_LIMIT) -> None:
-        self._max_gas = max_gas
+        self._max_gas = min(max_gas, producer.chain.gas_limit)
         self._producer = producer
         self._chain = producer.chain
         # Every participant polls the same views, and py-evm takes tens of milliseconds for each.

@@ -19,6 +19,7 @@ from eth_utils.crypto import keccak
 from eth_utils.exceptions import ValidationError
 from trie.hexary import HexaryTrie
 
+from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.devnet.chains import GAS_LIMIT
 from hydra_node.devnet.embedded.store import ChainDatabase, DatabaseUnusableError
 from hydra_node.system.logs import log_refusal
@@ -68,6 +69,11 @@ class _SharedTimestampVM(_FixedFeeVM):
         super().validate_header(header, parent_header)
 
 
+def _gas_limit(chain_id: int) -> int:
+    """Return the gas of a block. A host's are smaller, since its members wait while a full one is executed."""
+    return GAS_LIMIT // 2 if chain_id == HOSTED_CHAIN else GAS_LIMIT
+
+
 class EvmChain:
     """The blocks and account states of the embedded Ethereum chain, executed by py-evm and stored in a database.
 
@@ -77,6 +83,7 @@ class EvmChain:
 
     def __init__(self, database: ChainDatabase, chain: Chain, chain_id: int) -> None:
         self.chain_id = chain_id
+        self.gas_limit = _gas_limit(chain_id)
         self.head = chain.get_canonical_head()
         self._database = database
         self._chain = chain
@@ -105,7 +112,8 @@ class EvmChain:
         vm = _SharedTimestampVM if shares_timestamps else _FixedFeeVM
         rules: Any = Chain.configure("EmbeddedChain", vm_configuration=((0, vm),), chain_id=chain_id)
         if _CHAIN_ID_KEY not in database:
-            header = {"difficulty": 0, "gas_limit": GAS_LIMIT, "timestamp": timestamp, "base_fee_per_gas": BASE_FEE}
+            gas_limit = _gas_limit(chain_id)
+            header = {"difficulty": 0, "gas_limit": gas_limit, "timestamp": timestamp, "base_fee_per_gas": BASE_FEE}
             accounts = {
                 owner: GenesisAccount(each) if isinstance(each, int) else each for owner, each in balances.items()
             }
@@ -167,7 +175,7 @@ class EvmChain:
         header = self._chain.create_header_from_parent(
             self.head,
             timestamp=timestamp,
-            gas_limit=GAS_LIMIT,
+            gas_limit=self.gas_limit,
             coinbase=COINBASE,
             mix_hash=keccak(self.head.hash),  # PREVRANDAO
             parent_beacon_block_root=ZERO_HASH32,
@@ -181,7 +189,7 @@ class EvmChain:
         receipts = []
         for transaction in candidates:
             follows_a_gap = transaction.nonce > vm.state.get_nonce(transaction.sender)
-            if follows_a_gap or header.gas_used + transaction.gas > GAS_LIMIT:
+            if follows_a_gap or header.gas_used + transaction.gas > self.gas_limit:
                 continue
             tried.add(transaction.hash)
             try:

@@ -6,6 +6,7 @@ sends. `parts` joins an upload that arrives in several requests.
 
 A public gateway adds `routes`, where visitors sign their uploads, and `budget`, which limits what strangers can make it
 spend. `accounts` shows what an address has submitted and earned, and `moves` sends that pay on without ether.
+`delegation` asks an account that has code whether it stands by its key's signature.
 
 A host's page adds the package `gateway.people` instead.
 """

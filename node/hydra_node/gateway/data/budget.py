@@ -16,9 +16,11 @@ from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.events import BondSettled, Committed, Invited
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.tx import state_prices
 from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.wallet.signatures import recover_typed_data_signer
 from hydra_node.datasets import items
+from hydra_node.gateway.data import delegation
 from hydra_node.gateway.data.relayer import DAY_SECONDS, RelayedSubmission, Relayer, RelayStage
 from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.p2p.host import Host
@@ -263,12 +265,13 @@ class BudgetedRelayer(Relayer):
         The gateway then completes it. Blocking.
 
         Raises:
-            RelayRefusedError: The signature is wrong or out of date, the items were submitted before, or there is no
-                room left.
+            RelayRefusedError: The signature is wrong, out of date or refused by the account's own code, the items were
+                submitted before, or there is no room left.
         """
         new = replace(draft.submission, signature=signature, created_at=self.now)
         if recover_typed_data_signer(draft.authorization, signature) != new.account:
             raise RelayRefusedError("the signature is not the contributor's", remedy="sign with the connected account")
+        delegation.require_accepted(self.client, new.account, draft.authorization, signature)
         with self._admission:
             # Only the account's owner may learn this, or anybody could test guesses at its answers.
             if self._find_repeated(new):
@@ -307,7 +310,8 @@ class BudgetedRelayer(Relayer):
         """Return a submission with its fee and gas, or raise RelayRefusedError if the gateway would not pay those."""
         queued = self._queued()
         fee = self._max_fee(new, [each for each in queued if each.campaign == new.campaign])
-        new = replace(new, max_fee=fee, gas=SUBMISSION_GAS * market_fees(self.client.rpc).limit)
+        gas = state_prices.recent(self.client.rpc).scale(SUBMISSION_GAS)
+        new = replace(new, max_fee=fee, gas=gas * market_fees(self.client.rpc).limit)
         self._require_funds(self._charge(new, RelayStage.QUEUED), self._deposits([*queued, new]))
         return new
 

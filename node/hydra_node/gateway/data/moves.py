@@ -16,6 +16,7 @@ from typing import Any
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts.forwarder import MOVE_GAS, Forwarding, TokenMove, find_forwarding, loses_funds_at
+from hydra_node.chain.tx import state_prices
 from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.tx.transactions import TransactionRejectedError
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -151,7 +152,7 @@ class PayMover:
         require_new_pay(earned, 0, (), self._least)  # a stranger's request ends here, before the chain is asked
         nonce = self._forwarding().nonce(owner)
         require_new_pay(earned, nonce, self._attempts[owner], self._least)
-        gas = MOVE_GAS * market_fees(self._client.rpc).limit
+        gas = state_prices.recent(self._client.rpc).scale(MOVE_GAS) * market_fees(self._client.rpc).limit
         return MoveAttempt(owner, earned, nonce, subnet, gas, self._relayer.now)
 
     def _check(self, move: TokenMove) -> None:

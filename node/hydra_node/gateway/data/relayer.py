@@ -42,6 +42,7 @@ from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_typed_data_signer
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
+from hydra_node.gateway.data.delegation import require_accepted
 from hydra_node.gateway.data.previews import Example, examples_of, prompts_of
 from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.ipfs.ipld import large_nodes, unixfs
@@ -76,14 +77,13 @@ CLOSING_SECONDS = 30
 """The gateway stops taking uploads this many seconds before a campaign closes, since they might be mined too late."""
 MAX_LABELS = 1000
 COMMIT_GAS = 450_000
-"""The gas limit of a commitment for a visitor. It is fixed, not estimated.
+"""The gas limit of a commitment for a visitor, at `state_prices.BASE_PRICES`. No estimate can raise it.
 
 A contributor can be a contract, whose signature check could otherwise burn a whole block's gas at the gateway's
 expense.
 """
 REVOKE_GAS = 200_000
-"""The gas limit of a withdrawal for a visitor. It is fixed, since a contributor's own contract could burn any amount.
-"""
+"""The gas limit of a withdrawal for a visitor, which is capped like `COMMIT_GAS`."""
 
 
 class RelayStage(StrEnum):
@@ -426,7 +426,8 @@ class Relayer:
             RelayRefusedError: The signature is wrong, or no such submission was made through this gateway.
             RevertedError: The contract has refused.
         """
-        if recover_typed_data_signer(revoke_authorization(self.client, campaign, commitment), signature) != account:
+        authorization = revoke_authorization(self.client, campaign, commitment)
+        if recover_typed_data_signer(authorization, signature) != account:
             raise RelayRefusedError("the signature is not the contributor's", remedy="use the account that submitted")
         self._history.refresh()
         commits = self._history.find(Committed, job_id=campaign, contributor=account, commitment=commitment)
@@ -443,6 +444,7 @@ class Relayer:
             # An account with code of its own (EIP-7702) can pass the simulation and then fail, again and again.
             if require_sender(self.client.sender, "a withdrawal").outbox.has_reverted(key):
                 raise RelayRefusedError("this withdrawal has failed on the chain", remedy="use the command line")
+            require_accepted(self.client, account, authorization, signature)
             call = self.client.submissions.call("revokeFor", number, signature, gas=REVOKE_GAS)
             self.client.send(call, key=key, is_capped=True)
             self._history.refresh()
