@@ -15,8 +15,9 @@ from itertools import takewhile
 import numpy as np
 from PIL import ExifTags
 
-from hydra_node.datasets import images, photo_containers
+from hydra_node.datasets import images
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers.parsing import photo_containers
 
 _TIFF_HEADERS = {"<": re.compile(rb"II\*\0"), ">": re.compile(rb"MM\0\*")}
 _ENTRY = "HHII"  # of a directory: tag, type, count, and the value or its offset
@@ -26,7 +27,8 @@ _OFFSET_BYTES = 4
 _OFFSET_TYPES = (4, 13)
 _TYPE_BYTES = {3: 2, 4: 4, 5: 8, 8: 2, 9: 4, 10: 8, 11: 4, 12: 8}  # all others have one
 _TEXT_TYPES = (2, 129)  # ASCII and UTF-8
-_LAST_TAGS = {ExifTags.IFD.GPSInfo: max(ExifTags.GPS), ExifTags.IFD.Exif: 0xFFFF}  # of the directories that go whole
+# The directories that go whole, each with its highest tag.
+_LAST_TAGS: dict[int, int] = {ExifTags.IFD.GPSInfo: max(ExifTags.GPS), ExifTags.IFD.Exif: 0xFFFF}
 _CAMERA_TAGS = (ExifTags.Base.Make, ExifTags.Base.Model)  # without which a raw file cannot be developed
 # XMP, IPTC, Photoshop's resources, five fields of Windows Explorer, and the maker's notes in a DNG file.
 _BINARY_TAGS = (0x02BC, 0x83BB, 0x8649, *range(0x9C9B, 0x9CA0), 0xC634)
@@ -70,7 +72,7 @@ def remove(file: bytes) -> bytes:
 
 def _orientation(file: bytes) -> int:
     with images.open_lazily(file) as image:
-        orientation = image.getexif().get(ExifTags.Base.Orientation)
+        orientation = image.getexif().get(ExifTags.Base.Orientation, 1)
     return int(orientation) if orientation in range(1, 9) else 1
 
 
@@ -91,7 +93,7 @@ def _is_personal(tag: int, is_text: bool) -> bool:
 def _look_alike(cleaned: bytes, original: bytes) -> bool:
     """Return whether two files have the same pixels. Editors leave stale offsets, which may point at those."""
     with suppress(InvalidDataError):
-        return bool(np.array_equal(images.decode(cleaned), images.decode(original)))
+        return bool(np.array_equal(np.asarray(images.decode(cleaned)), np.asarray(images.decode(original))))
     return False
 
 
