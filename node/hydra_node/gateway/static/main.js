@@ -6,7 +6,9 @@
 
 import "./compatibility.js";
 import { ComputeSection } from "./compute/section.js";
+import { showOthersWithdrawals } from "./data/leftovers.js";
 import * as data from "./data/section.js";
+import { keepSendingForOthers } from "./data/withdrawals.js";
 import { at } from "./dom.js";
 import { mountPay } from "./pay.js";
 import { currentPerson, LINK } from "./person.js";
@@ -25,6 +27,7 @@ async function keepOffline() {
 }
 
 function mount() {
+  if (isHosted) keepSendingForOthers(showOthersWithdrawals);
   if (isHosted && !currentPerson()) return mountWelcome();
   if (isHosted) mountProfile();
   else mountPay();

@@ -2,6 +2,7 @@
 
 import * as records from "./data/records.js";
 import * as unsent from "./data/unsent.js";
+import * as withdrawals from "./data/withdrawals.js";
 import { askVisitor, at, field, h, reporting, showText } from "./dom.js";
 import { currentAccount as account, currentPerson, forgetPerson, rememberPerson, switchTo } from "./person.js";
 import { getJson, isReachable } from "./request.js";
@@ -73,17 +74,23 @@ function showState(state) {
 }
 
 async function forget() {
-  const { name } = currentPerson();
+  const person = currentPerson();
+  const { name } = person;
   await unsent.load();
   const items = unsent.ownedBy();
   const loss = t("This deletes {count} items that are not sent yet.", { count: items.length });
+  const count = await withdrawals.countUnsent(account);
+  const later = t("They are sent once this page is open and has a connection. Then your link is deleted here too.");
   const effects = [
+    count > 0 && h("p", { class: "bad" }, t("Withdrawals not sent yet: {count}", { count })),
+    count > 0 && h("p", {}, later),
     items.length > 0 && h("p", { class: "bad" }, loss),
     h("p", {}, t("What was sent stays with the organizer. To come back or to withdraw it, you need your link.")),
   ];
   if (!(await askVisitor(t("Forget {name} on this device?", { name }), effects, { yes: t("Yes, forget") }))) return;
   await unsent.remove(items);
-  await records.forgetAccount(account);
+  if (count > 0) await withdrawals.sendAfterLeaving(person, count);
+  await records.forgetAccount(account, count > 0 ? [withdrawals.withdrawnKey(account)] : []);
   forgetPerson(account);
   switchTo("");
 }

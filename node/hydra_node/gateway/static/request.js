@@ -93,7 +93,7 @@ export async function postInParts(path, query, body, person, partBytes = PART_BY
 }
 
 /** Send `value` as JSON in a POST request, and return the JSON of the answer. */
-export function postJson(url, value, timeoutMs = TIMEOUT_MS) {
+export function postJson(url, value, timeoutMs = TIMEOUT_MS, person = undefined) {
   const headers = { "Content-Type": "application/json" };
-  return request(url, { method: "POST", headers, body: JSON.stringify(value), signal: timeout(timeoutMs) });
+  return request(url, { method: "POST", headers, body: JSON.stringify(value), signal: timeout(timeoutMs) }, person);
 }

@@ -8,9 +8,11 @@ import { t, translateDefault } from "../words.js";
 import { fetchingPlayButton } from "./audio.js";
 import * as holdings from "./holdings.js";
 import { listEntry, parsePreviews, showCells } from "./items.js";
+import { showUnsentCount } from "./leftovers.js";
 import { describeReason } from "./reasons.js";
 import * as unsent from "./unsent.js";
 import { Stage } from "./unsent.js";
+import { presentItems } from "./withdrawals.js";
 
 /** @import { Collection, GivenItem } from "./holdings.js" */
 
@@ -34,6 +36,7 @@ export async function refreshGiven() {
 
 /** Draw the list as it was last fetched. */
 export function showGiven() {
+  showUnsentCount();
   const listed = holdings.collections().filter(({ uploads }) => uploads.some(({ items }) => items.length > 0));
   // Replacing the buttons at each poll could swallow a tap.
   const key = JSON.stringify([listed, [...holdings.pending], [...lengths], mayUndo()]);
@@ -45,14 +48,14 @@ export function showGiven() {
   at("submitted").replaceChildren(...listed.reverse().map(article), ...all);
 }
 
-const keptItems = (collection) => holdings.presentItems(collection).filter(({ key }) => !holdings.pending.has(key));
+const keptItems = (collection) => presentItems(collection).filter(({ key }) => !holdings.pending.has(key));
 
 /** @param {Collection} collection */
 function article(collection) {
   const items = keptItems(collection).reverse();
   const leftOut = items.filter(({ state }) => state === "left_out");
   const ordered = [...leftOut, ...items.filter(({ state }) => state !== "left_out")];
-  const waiting = holdings.presentItems(collection).length - items.length;
+  const waiting = presentItems(collection).length - items.length;
   const notice = t("Being withdrawn: {count}. This needs a connection.", { count: waiting });
   return h(
     "article",

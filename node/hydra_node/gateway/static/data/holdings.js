@@ -1,12 +1,13 @@
 // What a host holds of the current person, as gateway/people/given.py lists it, and how this browser keeps that true.
 // A host that is restored from an older backup has lost the later uploads and withdrawals. So the browser keeps a copy
-// of what it has sent until that is scored, and remembers for good what was withdrawn here.
+// of what it has sent until that is scored, and withdrawals.js remembers for good what was withdrawn here.
 
 import { currentAccount } from "../person.js";
-import { getJson, postJson } from "../request.js";
-import { get, set, update } from "../vendor/idb-keyval.js";
+import { getJson } from "../request.js";
+import { get, set } from "../vendor/idb-keyval.js";
 import { t } from "../words.js";
 import * as records from "./records.js";
+import { compare, dueKeys, listingKey, loadPending, note, send } from "./withdrawals.js";
 
 /** @import { Preview } from "./items.js" */
 /** @typedef {{key: string, cells: Preview[], state: string, reason: string}} GivenItem */
@@ -20,11 +21,7 @@ import * as records from "./records.js";
  */
 /** @typedef {{number: number, title: string, media: string[], uploads: Upload[]}} Collection */
 
-const LISTING = `given ${currentAccount}`;
-/** Maps the key of each item that was withdrawn here to the ID of its withdrawal, or to `PENDING`. */
-const WITHDRAWN = `withdrawn ${currentAccount}`;
-const PENDING = "pending";
-const MAX_NAMES = 150; // so many fit into a request
+const LISTING = listingKey(currentAccount);
 
 /** @type {{version: string, collections: Collection[]}} */
 let listing = { version: "", collections: [] };
@@ -37,28 +34,26 @@ let exchanging = Promise.resolve();
 /** Return the collections to which the person has given, as last seen. */
 export const collections = () => listing.collections;
 
-/** Return the items of a collection that are not withdrawn. */
-export const presentItems = ({ uploads }) => uploads.filter((each) => !each.withdrawal).flatMap(({ items }) => items);
+/** Return how many items the person has withdrawn that the host is not known to have let go. */
+export const countUnsent = () => collections().flatMap((each) => dueKeys(each, pending)).length;
 
 /** Return whether the latest `refresh` has failed, or the host lists an item that the person has withdrawn. */
 export function isBehind() {
-  return hasFailed || collections().some((each) => presentItems(each).some(({ key }) => pending.has(key)));
+  return hasFailed || countUnsent() > 0;
 }
 
 /** Read what the last visit has stored, which is all that there is without a connection. */
 export async function load() {
   listing = (await get(LISTING)) ?? listing;
-  await changeWithdrawn(() => {});
+  pending = await loadPending(currentAccount);
 }
 
 /** Fetch the host's list, tell the host of the withdrawals that it lacks, and take back the items that it has lost. */
 export const refresh = () => inTurn(() => reconcile());
 
 /** Note that the person withdraws these items. The next `refresh` that has a connection tells the host. */
-export function withdraw(items) {
-  return changeWithdrawn((withdrawn) => {
-    for (const { key } of items) withdrawn.set(key, PENDING);
-  });
+export async function withdraw(items) {
+  pending = await note(currentAccount, items);
 }
 
 /** Bring the items of a collection's withdrawn uploads back. */
@@ -73,13 +68,6 @@ function inTurn(action) {
   return result;
 }
 
-async function send(action, { number }, names) {
-  for (let start = 0; start < names.length; start += MAX_NAMES) {
-    await postJson(`/data/given/${action}`, { collection: number, names: names.slice(start, start + MAX_NAMES) });
-    dispatchEvent(new Event("hydra-given"));
-  }
-}
-
 async function fetchListing() {
   const changed = await getJson(`/data/given?known=${listing.version}`);
   listing = changed ?? listing;
@@ -92,39 +80,10 @@ async function reconcile(mayTell = true) {
   await fetchListing();
   hasFailed = false;
   for (const record of sent) await settle(record);
-  await changeWithdrawn(compare);
-  const due = collections().map((each) => presentItems(each).filter(({ key }) => pending.has(key)));
-  if (!mayTell || due.flat().length === 0) return;
-  for (const [index, collection] of collections().entries()) {
-    const keys = due[index].map(({ key }) => key);
-    await send("withdraw", collection, keys);
-  }
+  pending = await compare(currentAccount, collections());
+  if (!mayTell || countUnsent() === 0) return;
+  for (const collection of collections()) await send("withdraw", collection, dueKeys(collection, pending));
   await reconcile(false);
-}
-
-/** Bring the remembered withdrawals up to date with the host's list. Those that the host lacks become pending. */
-function compare(withdrawn) {
-  for (const collection of collections()) {
-    const known = new Set(collection.uploads.map(({ withdrawal }) => withdrawal));
-    const present = new Set(presentItems(collection).map(({ key }) => key));
-    for (const { items, withdrawal } of collection.uploads) {
-      for (const { key } of items.filter((item) => withdrawn.has(item.key))) {
-        if (!present.has(key)) withdrawn.set(key, withdrawal);
-        // The host knows the withdrawal, and has the item again. So it was undone, perhaps in another browser.
-        else if (known.has(withdrawn.get(key))) withdrawn.delete(key);
-        else withdrawn.set(key, PENDING);
-      }
-    }
-  }
-}
-
-/** @param {(withdrawn: Map<string, string>) => void} change */
-function changeWithdrawn(change) {
-  return update(WITHDRAWN, (withdrawn = new Map()) => {
-    change(withdrawn);
-    pending = new Set([...withdrawn.keys()].filter((key) => withdrawn.get(key) === PENDING));
-    return withdrawn;
-  });
 }
 
 /**

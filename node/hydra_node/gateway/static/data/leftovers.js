@@ -4,6 +4,7 @@ import { askVisitor, at, h, reporting, saveFile, showText } from "../dom.js";
 import { postJson } from "../request.js";
 import { t, translateDefault } from "../words.js";
 import { toArchive } from "./archive.js";
+import * as holdings from "./holdings.js";
 import { columnsAsked, listEntry, previewItem } from "./items.js";
 import { lacksRoom } from "./outbox.js";
 import * as unsent from "./unsent.js";
@@ -13,6 +14,28 @@ import { Stage } from "./unsent.js";
 
 const MAX_MATCHED = 1000; // so many hashes fit into a request
 
+/** How many withdrawals wait that were made here by others than the current person. */
+let othersWithdrawals = 0;
+
+/** Take the number of other people's withdrawals that are not sent yet, and show it to whoever holds the phone. */
+export function showOthersWithdrawals(count) {
+  othersWithdrawals = count;
+  showText("others-unsent", count ? t("Withdrawals not sent yet: {count}", { count }) : "");
+  showUnsentCount();
+}
+
+/** Show at the top of the page how many items and withdrawals are not sent yet. */
+export function showUnsentCount() {
+  const [items, withdrawals] = [unsent.ownedBy().length, holdings.countUnsent() + othersWithdrawals];
+  const waiting = [
+    items > 0 && t("Not sent yet: {count}", { count: items }),
+    withdrawals > 0 && t("Withdrawals not sent yet: {count}", { count: withdrawals }),
+  ].filter(Boolean);
+  showText("unsent-count", waiting.join(" · ") || t("Nothing waits to be sent"));
+  at("unsent-count").classList.toggle("bad", waiting.length > 0);
+  at("unsent-count").setAttribute("href", items === 0 && withdrawals > 0 ? "#submissions" : "#unsent");
+}
+
 /**
  * Show how many items are not sent yet, and list those that are not in the form, with what can be done about them.
  * @param {Form} form
@@ -20,10 +43,8 @@ const MAX_MATCHED = 1000; // so many hashes fit into a request
 export function showUnsent(form) {
   const own = unsent.ownedBy();
   const count = own.length;
-  const heading = t("Not sent yet: {count}", { count });
-  showText("unsent-title", heading);
-  showText("unsent-count", count ? heading : t("Nothing waits to be sent"));
-  at("unsent-count").classList.toggle("bad", count > 0);
+  showText("unsent-title", t("Not sent yet: {count}", { count }));
+  showUnsentCount();
   const inForm = own.filter((item) => isInForm(form, item));
   showText(
     "unsent-draft",

@@ -56,10 +56,10 @@ export async function giveBack(record, refusal) {
   await forget(record);
 }
 
-/** Delete a person's submissions from this browser, and all else that has their account at the end of its key. */
-export async function forgetAccount(account) {
+/** Delete a person's submissions from this browser, and all else whose key ends with their account and is not `spared`. */
+export async function forgetAccount(account, spared = []) {
   for (const record of await all()) await forget(record);
-  await delMany((await keys()).filter((key) => key.endsWith(account)));
+  await delMany((await keys()).filter((key) => key.endsWith(account) && !spared.includes(key)));
 }
 
 /** Update some fields of a submission's record, both in the given object and in IndexedDB. */

@@ -69,7 +69,7 @@ export async function mount() {
     const woken = new Promise((resolve) => {
       wake = () => resolve(undefined);
     });
-    const isDue = !document.hidden || waitingDrafts(form, true).length > 0;
+    const isDue = !document.hidden || waitingDrafts(form, true).length > 0 || holdings.countUnsent() > 0;
     const isAnswered = isDue && (await poll(form, listening));
     const delay = isAnswered && form.isCollecting && form.editor.isWaiting ? PROMPT_POLL_MS : pollDelay();
     await Promise.race([woken, new Promise((resolve) => setTimeout(resolve, delay))]);

@@ -1,0 +1,94 @@
+"""A withdrawal reaches the host whoever uses the phone by then, and the page tells the truth about it."""
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Browser, BrowserContext, Page, expect
+
+from harness.phone_page import new_phone, shows
+from hydra_node.collection.folder import Collection
+from tests.support.gateway import phone_browser
+from tests.support.recordings import tone
+from tests.support.small_host import SmallHost, small_host
+
+pytestmark = pytest.mark.slow
+GIVEN = re.compile(r"\d/data/given")  # after the port, which leaves out the script of that name
+STORED = """async () => {
+  const { get, keys } = await import("/static/vendor/idb-keyval.js");
+  const entries = await Promise.all((await keys()).map(async (key) => [key, await get(key)]));
+  return JSON.stringify([entries, { ...localStorage }]);
+}"""
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with phone_browser() as running:
+        yield running
+
+
+@pytest.fixture
+def host(tmp_path: Path) -> Iterator[SmallHost]:
+    with small_host(tmp_path) as running:
+        yield running
+
+
+@pytest.fixture
+def phone(browser: Browser, host: SmallHost) -> Iterator[BrowserContext]:
+    with new_phone(browser, service_workers="block") as context:
+        yield context
+        assert [error for page in context.pages for error in page.page_errors()] == []
+
+
+def tap(page: Page, name: str) -> None:
+    page.get_by_role("button", name=name, exact=True).first.tap()
+
+
+def texts(collection: Collection) -> list[str]:
+    return [row["text"] for upload in collection.uploads() for row in upload.rows if row]
+
+
+def withdraw_offline(host: SmallHost, phone: BrowserContext) -> tuple[Collection, Page]:
+    collection = host.create()
+    for text in ("kept", "regretted"):
+        host.give(collection, "Ada", audio=tone(440), text=text)
+    page = host.open_as(phone, "Ada")
+    shows(page, "#submitted", "regretted")
+    phone.route(GIVEN, lambda route: route.abort())
+    tap(page, "Withdraw")
+    tap(page, "Yes, withdraw it")
+    shows(page, "#unsent-count", "Withdrawals not sent yet: 1")
+    return collection, page
+
+
+def test_a_withdrawal_is_sent_after_its_person_is_forgotten(host: SmallHost, phone: BrowserContext) -> None:
+    collection, page = withdraw_offline(host, phone)
+    tap(page, "Forget me on this device")
+    shows(page, "dialog[open]", "Withdrawals not sent yet: 1")
+    tap(page, "Yes, forget")
+    expect(page.locator("#welcome")).to_be_visible()
+    shows(page, "#others-unsent", "Withdrawals not sent yet: 1")
+    expect(page.locator("#known-people")).to_be_empty()
+    assert "regretted" not in page.evaluate(STORED)
+
+    phone.unroute(GIVEN)
+    expect(page.locator("#others-unsent")).to_be_empty()
+    assert texts(collection) == ["kept"]
+    ada = host.book.named("Ada")
+    assert [each for each in (ada.secret, ada.account) if each in page.evaluate(STORED)] == []
+
+
+def test_the_next_person_sends_a_withdrawal_once(host: SmallHost, phone: BrowserContext) -> None:
+    collection, first = withdraw_offline(host, phone)
+    first.close()
+    page = host.open_as(phone, "Bola")
+    shows(page, "#unsent-count", "Withdrawals not sent yet: 1")
+    phone.unroute(GIVEN)
+    shows(page, "#unsent-count", "Nothing waits")
+    assert texts(collection) == ["kept"]
+
+    collection.undo_withdrawal(2)  # as on another phone
+    page = host.open_as(phone, "Ada")
+    shows(page, "#submitted .summary", "Items: 2")
+    assert texts(collection) == ["kept", "regretted"]
