@@ -2,16 +2,15 @@
 
 import re
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
-from harness.phone_page import new_phone, shows
+from harness.phone_page import shows
 from hydra_node.collection.folder import Collection
 from tests.support.gateway import phone_browser
 from tests.support.recordings import tone
-from tests.support.small_host import SmallHost, small_host
+from tests.support.small_host import SmallHost
 
 pytestmark = pytest.mark.slow
 GIVEN = re.compile(r"\d/data/given")  # after the port, which leaves out the script of that name
@@ -26,19 +25,6 @@ STORED = """async () => {
 def browser() -> Iterator[Browser]:
     with phone_browser() as running:
         yield running
-
-
-@pytest.fixture
-def host(tmp_path: Path) -> Iterator[SmallHost]:
-    with small_host(tmp_path) as running:
-        yield running
-
-
-@pytest.fixture
-def phone(browser: Browser, host: SmallHost) -> Iterator[BrowserContext]:
-    with new_phone(browser, service_workers="block") as context:
-        yield context
-        assert [error for page in context.pages for error in page.page_errors()] == []
 
 
 def tap(page: Page, name: str) -> None:
@@ -62,8 +48,8 @@ def withdraw_offline(host: SmallHost, phone: BrowserContext) -> tuple[Collection
     return collection, page
 
 
-def test_a_withdrawal_is_sent_after_its_person_is_forgotten(host: SmallHost, phone: BrowserContext) -> None:
-    collection, page = withdraw_offline(host, phone)
+def test_a_withdrawal_is_sent_after_its_person_is_forgotten(small_host: SmallHost, small_phone: BrowserContext) -> None:
+    collection, page = withdraw_offline(small_host, small_phone)
     tap(page, "Forget me on this device")
     shows(page, "dialog[open]", "Withdrawals not sent yet: 1")
     tap(page, "Yes, forget")
@@ -72,23 +58,23 @@ def test_a_withdrawal_is_sent_after_its_person_is_forgotten(host: SmallHost, pho
     expect(page.locator("#known-people")).to_be_empty()
     assert "regretted" not in page.evaluate(STORED)
 
-    phone.unroute(GIVEN)
+    small_phone.unroute(GIVEN)
     expect(page.locator("#others-unsent")).to_be_empty()
     assert texts(collection) == ["kept"]
-    ada = host.book.named("Ada")
+    ada = small_host.book.named("Ada")
     assert [each for each in (ada.secret, ada.account) if each in page.evaluate(STORED)] == []
 
 
-def test_the_next_person_sends_a_withdrawal_once(host: SmallHost, phone: BrowserContext) -> None:
-    collection, first = withdraw_offline(host, phone)
+def test_the_next_person_sends_a_withdrawal_once(small_host: SmallHost, small_phone: BrowserContext) -> None:
+    collection, first = withdraw_offline(small_host, small_phone)
     first.close()
-    page = host.open_as(phone, "Bola")
+    page = small_host.open_as(small_phone, "Bola")
     shows(page, "#unsent-count", "Withdrawals not sent yet: 1")
-    phone.unroute(GIVEN)
+    small_phone.unroute(GIVEN)
     shows(page, "#unsent-count", "Nothing waits")
     assert texts(collection) == ["kept"]
 
     collection.undo_withdrawal(2)  # as on another phone
-    page = host.open_as(phone, "Ada")
+    page = small_host.open_as(small_phone, "Ada")
     shows(page, "#submitted .summary", "Items: 2")
     assert texts(collection) == ["kept", "regretted"]

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import json
 import logging
+import re
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import Callable
 from pathlib import Path
@@ -16,6 +17,7 @@ from pathlib import Path
 from aiohttp import web
 
 from hydra_node.datasets import audio
+from hydra_node.datasets.annotations import marks
 from hydra_node.gateway.data.campaigns import read_chunks
 from hydra_node.gateway.people.access import person_of, reload_person
 from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
@@ -28,6 +30,7 @@ ANSWER_SECONDS = 180.0
 """How long the model may take for one clip, including the time to load it."""
 IDLE_SECONDS = 600.0
 _WORKER = ("-m", "hydra_node.transcription.dictating")
+_CAPTION = re.compile(r"\([^()]*\)|\*[^*]*\*")  # Whisper has learned from subtitles, such as "(wind blowing)"
 
 _log = logging.getLogger(__name__)
 
@@ -80,7 +83,7 @@ class DictationApi:
             clip = b"".join([chunk async for chunk in read_chunks(request, 2 * audio.MAX_SAMPLES)])
             if not clip or len(clip) % 2:
                 raise web.HTTPBadRequest(text="The recording is damaged. Record it again.")
-            return web.json_response({"text": await self._in_turn(person, clip)})
+            return web.json_response({"text": _spoken_words(await self._in_turn(person, clip))})
         finally:
             self._speaking.discard(person.account)
 
@@ -130,3 +133,9 @@ class DictationApi:
             with contextlib.suppress(ProcessLookupError):  # it has ended by itself
                 process.kill()
             await process.wait()
+
+
+def _spoken_words(heard: str) -> str:
+    """Return a model's text without its remarks about the sound, such as "[BLANK_AUDIO]"."""
+    text = marks.remove(heard)
+    return "" if _CAPTION.fullmatch(text) else text

@@ -6,6 +6,7 @@ import * as withdrawals from "./data/withdrawals.js";
 import { askVisitor, at, field, h, reporting, showText } from "./dom.js";
 import { currentAccount as account, currentPerson, forgetPerson, rememberPerson, switchTo } from "./person.js";
 import { getJson, isReachable } from "./request.js";
+import { hasTyped } from "./typed.js";
 import { t } from "./words.js";
 
 const STATES = {
@@ -85,6 +86,7 @@ async function forget() {
     count > 0 && h("p", { class: "bad" }, t("Withdrawals not sent yet: {count}", { count })),
     count > 0 && h("p", {}, later),
     items.length > 0 && h("p", { class: "bad" }, loss),
+    hasTyped() && h("p", { class: "bad" }, t("This deletes the texts that you have typed or dictated, and not sent.")),
     h("p", {}, t("What was sent stays with the organizer. To come back or to withdraw it, you need your link.")),
   ];
   if (!(await askVisitor(t("Forget {name} on this device?", { name }), effects, { yes: t("Yes, forget") }))) return;

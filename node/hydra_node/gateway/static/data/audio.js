@@ -20,15 +20,20 @@ const DECIMATION = 3;
 const CUTOFF = 7400 / (DECIMATION * SAMPLE_RATE); // in cycles per sample, and just below what a clip can hold
 const FILTER_REACH = 64;
 
-/** Return the clip in a recording or an audio file, without the silence around it. Throws if there is none. */
+/** Return the clip in an audio file, without the silence around it. Throws if there is none, or if it is too long. */
 export async function decodeClip(file, maxSamples) {
   if (file.size > MAX_FILE_BYTES) throw tooLong(maxSamples);
+  const clip = await decodeRecording(file);
+  if (clip.length > maxSamples) throw tooLong(maxSamples); // cut off, it would no longer match its text
+  return clip;
+}
+
+/** Return all the sound of a recording, without the silence around it. Throws if there is none. */
+export async function decodeRecording(file) {
   const decoded = await decodeWaveform(await new Response(file).arrayBuffer()).catch((cause) => {
     throw new Error(t("This browser cannot read the recording. Record it again."), { cause });
   });
-  const waveform = trim(decoded);
-  if (waveform.length > maxSamples) throw tooLong(maxSamples); // cut off, it would no longer match its text
-  return quantize(waveform);
+  return quantize(trim(decoded));
 }
 
 /** Convert samples between -1 and 1 to 16 bits. */

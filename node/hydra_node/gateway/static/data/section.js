@@ -1,6 +1,6 @@
 // The data section: it connects the form and the list of submissions to the page's controls and to the gateway.
 
-import { refreshDictation } from "../dictation.js";
+import { mountDictation, refreshDictation } from "../dictation.js";
 import { at, reporting } from "../dom.js";
 import { refreshBalances } from "../pay.js";
 import { refreshProfile } from "../profile.js";
@@ -65,6 +65,7 @@ export async function mount() {
   const listening = new Listening(form);
   listening.mount();
   mountWriting();
+  if (isHosted) mountDictation();
   while (true) {
     const woken = new Promise((resolve) => {
       wake = () => resolve(undefined);
