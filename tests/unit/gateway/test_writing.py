@@ -19,7 +19,7 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.collection import files, parts
 from hydra_node.collection.entries import Assessed, Decided, Decision, Drafted, ItemFindings, Round, Terms
 from hydra_node.collection.folder import Collection, Collections
-from hydra_node.collection.texts import TextState
+from hydra_node.collection.texts import ORGANIZER, TextState
 from hydra_node.datasets import audio, items
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people import dictation, listening, writing
@@ -143,12 +143,37 @@ async def test_only_the_confirmed_write_and_only_what_they_were_given_and_have_p
     page.api._held.clear()  # as after a restart
     for _ in range(2):  # the first answer was lost
         assert await page.ask("Ada", "write", ticket=ticket, text="heard") == {"written": 1}
-    assert await status_of(page.ask("Ada", "write", ticket=ticket, text="again")) == 410
     assert [each.text for found in page.collection.state.texts.entries.values() for each in found] == ["heard"]
 
     page.book.set_state([page.book.named("Ada")], PersonState.REMOVED)
     page.api.ignore_removed()
     assert await status_of(page.ask("Ada", "next")) == 403 and await page.answer("Bola", "b") == given
+
+
+async def test_a_writer_mends_only_their_last_open_answers_and_only_so_often(page):
+    clips = add_archive(page.collection, writing.MENDABLE_ANSWERS + 2)
+    oldest = (await page.ask("Ada", "next"))["ticket"]
+    answered = [await page.answer("Ada", "a") for _ in clips[:-1]]
+    parts.write_texts(page.collection, answered[1], {ORGANIZER: "settled"})
+    assert [each["clip"] for each in (await page.ask("Ada", "recent"))["answers"]] == answered[:1:-1]
+    for name, clip in [("Ada", answered[0]), ("Ada", answered[1]), ("Ada", clips[-1]), ("Bola", answered[-1])]:
+        assert await status_of(page.ask(name, "again", clip=clip)) == 410
+    assert await status_of(page.ask("Ada", "again", ticket=oldest)) == 410
+    assert await status_of(page.ask("Ada", "write", ticket=oldest, text="too late")) == 410
+
+    ticket = (await page.ask("Ada", "again", clip=answered[-1]))["ticket"]
+    for version in range(1, writing.MAX_VERSIONS):
+        await page.ask("Ada", "write", ticket=ticket, text=str(version))
+    assert await status_of(page.ask("Ada", "write", ticket=ticket, text="once more")) == 410
+    assert len(page.collection.state.texts.entries[answered[-1]]) == writing.MAX_VERSIONS
+
+
+async def test_a_part_that_was_skipped_must_still_be_played(page):
+    add_archive(page.collection, 1)
+    clip = await page.answer("Ada", None)
+    page.clock.time = lambda: 2e9
+    ticket = (await page.ask("Ada", "again", clip=clip))["ticket"]
+    assert await status_of(page.ask("Ada", "write", ticket=ticket, text="unheard")) == 400
 
 
 async def test_nobody_can_skip_through_an_archive(page, monkeypatch):

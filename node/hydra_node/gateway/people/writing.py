@@ -3,7 +3,8 @@
 Nobody can browse the recordings. The page chooses one part at a time, never the person's own, and gives another only
 after an answer, of which a day allows only so many. An answer must show the part's *ticket*, which the page has signed
 for this person, and which is valid from the moment at which the part can have been played to its end. The page stores
-no tickets, so a text that is being typed outlasts a restart of the host.
+no tickets, so a text that is being typed outlasts a restart of the host. A person can also get their last few
+parts again, in order to mend their answers.
 """
 
 import asyncio
@@ -12,7 +13,7 @@ import hmac
 import time
 import unicodedata
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from threading import Lock
 from typing import Annotated, Any, Literal, NamedTuple
@@ -22,6 +23,7 @@ from aiohttp import web
 from cachetools import TTLCache
 
 from hydra_node.collection import files, parts
+from hydra_node.collection.entries import Written
 from hydra_node.collection.folder import Collection, Collections
 from hydra_node.collection.texts import TextState, Transcript, clean_text
 from hydra_node.datasets import audio
@@ -42,11 +44,19 @@ SECOND_HEARING_EVERY = 5
 """One in this many of a person's parts has somebody else's text, so that careless work soon shows as disagreement."""
 RESERVED_SECONDS = 900
 """For how long a part that one person has been given goes to nobody else."""
+MENDABLE_ANSWERS = 5
+"""How many of a person's last answers in a collection the person can still change."""
+MAX_VERSIONS = 10
+"""How often one person can answer one part. Without a limit, a single ticket could fill the record."""
+TICKET_SECONDS = 30 * 86_400
+"""For how long a text that was begun can still be sent."""
 MAX_LETTERS = 40
 PLAY_FIRST = "First play the recording to its end."
 _MANY_SKIPS = 3  # after which a part comes last, since the least certain ones are often unintelligible
 _DAY_SECONDS = 86_400
 _SAMPLED_TEXTS = 2000  # of each kind, in which the letters are counted
+_FEW_TEXTS = 200  # which may still lack some letters of their language
+_NOT_WAITING = "This recording is no longer waiting for your answer."
 _KEPT = "SELECT contributor, commitment, item FROM reviewed WHERE campaign = ? AND state IN (?, ?) AND NOT is_withdrawn"
 
 _letters = TTLCache[Collection, list[str]](maxsize=64, ttl=60)
@@ -54,9 +64,10 @@ _letters_lock = Lock()
 
 
 class _Request(msgspec.Struct, forbid_unknown_fields=True):
-    action: Literal["status", "next", "write"]
+    action: Literal["status", "next", "recent", "again", "write"]
     collection: CampaignNumber = 1
     ticket: Annotated[str, msgspec.Meta(max_length=300)] = ""
+    clip: Annotated[str, msgspec.Meta(max_length=300)] = ""  # of a recent answer, in place of a ticket
     text: str | None = None  # as in `Written`
 
 
@@ -118,6 +129,10 @@ class WritingApi:
             raise web.HTTPNotFound(text="The host no longer has this.")
         if asked.action == "next":
             return self._offer(collection, person)
+        if asked.action == "recent":
+            return {"answers": [{"clip": each.clip, "text": each.text} for each in self._recent(collection, person)]}
+        if asked.action == "again":
+            return self._offer_again(collection, person, asked)
         self._write(collection, person, asked)
         return {"written": self._count(person)}
 
@@ -131,18 +146,57 @@ class WritingApi:
             except files.DamagedFileError:  # the organizer is told when a dataset or a backup is made
                 self._damaged.add(held.clip)
                 continue
-            transcript = collection.state.texts.of(held.clip)
-            valid_from = int(1000 * (held.since + PLAYED_SHARE * len(sound) / audio.SAMPLE_RATE))
-            return {
-                "ticket": _ticket(person, collection, held.clip, valid_from),
-                "clip": base64.b64encode(audio.to_bytes(sound)).decode(),
-                "text": transcript.text or transcript.draft,
-                "is_draft": not transcript.text,
-                "letters": special_letters(collection),
-                # Where people also speak, the instructions are meant for the speakers.
-                "instructions": first_instructions(collection.state) if has_nothing_to_score(collection) else "",
-            }
+            return self._describe(collection, person, held, sound)
         return {}
+
+    def _offer_again(self, collection: Collection, person: Person, asked: _Request) -> dict[str, Any]:
+        """Return the part of a ticket, as after a reload, or that of one of the person's recent answers."""
+        clip = asked.clip or _read_ticket(person, collection, asked.ticket)[0]
+        earlier = collection.state.texts.by_author.get(person.account, {}).get(clip)
+        if earlier or asked.clip:
+            is_offered = earlier in self._recent(collection, person)
+        else:
+            is_offered = clip in self._clips(collection, person.account)
+        if not is_offered:
+            raise web.HTTPGone(text=_NOT_WAITING)
+        try:
+            sound = files.read_clip(collection.path, clip)
+        except files.DamagedFileError:  # whose message names the host's folders
+            raise web.HTTPGone(text=_NOT_WAITING) from None
+        is_heard = earlier is not None and earlier.text is not None
+        since = time.time() - (len(sound) / audio.SAMPLE_RATE if is_heard else 0)
+        part = self._describe(collection, person, _Held(clip, since), sound)
+        return part | {"is_heard": is_heard, "own_text": earlier.text if earlier else None}
+
+    def _describe(self, collection: Collection, person: Person, held: _Held, sound: audio.Clip) -> dict[str, Any]:
+        transcript = collection.state.texts.of(held.clip)
+        valid_from = int(1000 * (held.since + PLAYED_SHARE * len(sound) / audio.SAMPLE_RATE))
+        return {
+            "ticket": _ticket(person, collection, held.clip, valid_from),
+            "clip": base64.b64encode(audio.to_bytes(sound)).decode(),
+            "text": transcript.text or transcript.draft,
+            "is_draft": not transcript.text,
+            "letters": special_letters(collection, self._collections.all()),
+            # Where people also speak, the instructions are meant for the speakers.
+            "instructions": first_instructions(collection.state) if has_nothing_to_score(collection) else "",
+        }
+
+    def _recent(self, collection: Collection, person: Person) -> list[Written]:
+        """Return the answers that a person can still change, the latest first."""
+        texts = collection.state.texts
+        last = list(texts.by_author.get(person.account, {}).values())[-MENDABLE_ANSWERS:]
+        clips = set(self._clips(collection, person.account)) if last else set()
+
+        def is_open(answer: Written) -> bool:
+            entries = texts.entries.get(answer.clip, ())
+            versions = sum(isinstance(each, Written) and each.author == person.account for each in entries)
+            return answer.clip in clips and versions < MAX_VERSIONS and not texts.of(answer.clip).is_settled
+
+        return list(filter(is_open, reversed(last)))
+
+    def _clips(self, collection: Collection, account: str) -> list[str]:
+        """Return the clips of all parts that a person may be given."""
+        return [*collection.state.texts.archive_clips(), *self._answers(collection, account)]
 
     def _assign(self, collection: Collection, account: str) -> _Held | None:
         """Return the part that a person has not answered yet, or else the one that needs the person most, if any."""
@@ -151,7 +205,7 @@ class WritingApi:
         today = [each for each in own if each.time > now - _DAY_SECONDS]
         if len(today) >= MAX_DAILY_CLIPS or sum(each.text is None for each in today) >= MAX_DAILY_SKIPS:
             raise HydraError("you have checked or skipped enough recordings for one day", remedy="continue tomorrow")
-        clips = [*texts.archive_clips(), *self._answers(collection, account)]
+        clips = self._clips(collection, account)
         with self._choosing:
             held = self._held.pop((collection.number, account), None)
             reserved = {each.clip for each in self._held.values() if each.since > now - RESERVED_SECONDS}
@@ -177,21 +231,15 @@ class WritingApi:
                 yield row[column.name]
 
     def _write(self, collection: Collection, person: Person, asked: _Request) -> None:
-        clip, _, rest = asked.ticket.partition(" ")
-        moment = rest.partition(" ")[0]
-        valid_from = int(moment) if moment.isascii() and moment.isdecimal() else 0
-        expected = _ticket(person, collection, clip, valid_from)
-        age = time.time() - valid_from / 1000
-        if not hmac.compare_digest(asked.ticket.encode(), expected.encode()) or age > _DAY_SECONDS:
-            raise web.HTTPGone(text="This recording is no longer waiting for your answer.")
+        clip, age = _read_ticket(person, collection, asked.ticket)
         if age < 0 and asked.text is not None:
             raise web.HTTPBadRequest(text=PLAY_FIRST)
         if clip not in collection.state.clips():
             raise web.HTTPGone(text="This recording has been withdrawn.")
-        # A phone whose answer was lost sends it again. Anything else would let one ticket fill the record.
         earlier = collection.state.texts.by_author.get(person.account, {}).get(clip)
-        if earlier and earlier.text != (asked.text and clean_text(asked.text)):
-            raise web.HTTPGone(text="You have answered this recording already.")
+        is_change = earlier is not None and earlier.text != (asked.text and clean_text(asked.text))
+        if is_change and earlier not in self._recent(collection, person):
+            raise web.HTTPGone(text="Your answer to this recording can no longer be changed.")
         parts.write_texts(collection, clip, {person.account: asked.text})
         with self._choosing:
             if self._held.get((collection.number, person.account), _Held("", 0)).clip == clip:
@@ -220,15 +268,43 @@ def _ticket(person: Person, collection: Collection, clip: str, valid_from: int) 
     return f"{clip} {valid_from} {hmac.digest(person.key, signed, 'sha256').hex()[:32]}"
 
 
-def special_letters(collection: Collection) -> list[str]:
-    """Return the most common letters in a collection's texts that an English keyboard lacks, with their marks."""
+def _read_ticket(person: Person, collection: Collection, ticket: str) -> tuple[str, float]:
+    """Return a ticket's clip, and for how many seconds the ticket has been valid. Raises HTTPGone if forged or old."""
+    clip, _, rest = ticket.partition(" ")
+    moment = rest.partition(" ")[0]
+    valid_from = int(moment) if moment.isascii() and moment.isdecimal() else 0
+    expected = _ticket(person, collection, clip, valid_from)
+    age = time.time() - valid_from / 1000
+    if not hmac.compare_digest(ticket.encode(), expected.encode()) or age > TICKET_SECONDS:
+        raise web.HTTPGone(text=_NOT_WAITING)
+    return clip, age
+
+
+def special_letters(collection: Collection, others: Iterable[Collection] = ()) -> list[str]:
+    """Return the letters, with their marks, that a collection's writers need and an English keyboard lacks.
+
+    They are those that stand alone in the collection's instructions, and the most common ones in its texts. While it
+    has few texts, those of the group's `others` add theirs.
+    """
     with _letters_lock:
         if not _letters.get(collection):
-            counts = Counter(letter for text in _sample_texts(collection) for letter in _split_letters(text.lower()))
-            special = (each for each, _ in counts.most_common() if not each.isascii())
+            own = list(_sample_texts(collection))
+            borrowed = chain.from_iterable(map(_sample_texts, others)) if len(own) < _FEW_TEXTS else ()
+            found = [*_listed_letters(collection), *_letters_by_frequency(own), *_letters_by_frequency(borrowed)]
+            special = (each for each in dict.fromkeys(found) if not each.isascii())
             common = list(islice(special, MAX_LETTERS))
             _letters[collection] = sorted(common, key=lambda each: unicodedata.normalize("NFD", each))
         return _letters[collection]
+
+
+def _listed_letters(collection: Collection) -> list[str]:
+    words = map(_split_letters, first_instructions(collection.state).replace(",", " ").split())
+    return [letters[0] for letters in words if len(letters) == 1]
+
+
+def _letters_by_frequency(texts: Iterable[str]) -> list[str]:
+    counts = Counter(letter for text in texts for letter in _split_letters(text.lower()))
+    return [letter for letter, _ in counts.most_common()]
 
 
 def _sample_texts(collection: Collection) -> Iterator[str]:
