@@ -7,7 +7,7 @@ cannot fail, and its cost is known before it runs. `reference` defines what each
 import enum
 import functools
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Self
 from unicodedata import ucd_3_2_0
@@ -123,15 +123,7 @@ class View(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=T
 
         They visit the same elements in the same order as the view. A contiguous view gives `[(size, 1)]`.
         """
-        runs: list[tuple[int, int]] = []
-        for length, stride in zip(self.shape, self.strides, strict=True):
-            if length == 1:
-                continue
-            if runs and runs[-1][1] == length * stride:
-                runs[-1] = (runs[-1][0] * length, stride)
-            else:
-                runs.append((length, stride))
-        return runs or [(1, 1)]
+        return merge_axes(zip(self.shape, self.strides, strict=True))
 
     def is_all_of(self, node: Node) -> bool:
         """Return whether the view reads every element of `node`'s result once, in order."""
@@ -245,6 +237,19 @@ class Graph:
         """The estimated work of running the graph once, in multiply-adds, with memory traffic in the same unit."""
         written = sum(_VIEW_COST + 2 * _ELEMENT_COST * view.size for view in self.outputs.values())
         return written + sum(_count_operations(node) for node in self.nodes)
+
+
+def merge_axes(axes: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+    """Given the (length, stride) of some axes, return the fewest such pairs that visit the same elements in order."""
+    runs: list[tuple[int, int]] = []
+    for length, stride in axes:
+        if length == 1:
+            continue
+        if runs and runs[-1][1] == length * stride:
+            runs[-1] = (runs[-1][0] * length, stride)
+        else:
+            runs.append((length, stride))
+    return runs or [(1, 1)]
 
 
 def contiguous_strides(shape: Shape) -> tuple[int, ...]:

@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterable
 from typing import NamedTuple, Self
 
-from hydra_node.compute.exact.graph import MAX_RANK, View
+from hydra_node.compute.exact.graph import MAX_RANK, View, merge_axes
 
 Run = tuple[int, int]
 """The length of an axis, and its stride in elements."""
@@ -28,15 +28,7 @@ class Access(NamedTuple):
     @classmethod
     def of(cls, offset: int, axes: Iterable[Run]) -> Self:
         """Return the access that walks along `axes` in row-major order, starting at the element `offset`."""
-        runs: list[Run] = []
-        for length, stride in axes:
-            if length == 1:
-                continue
-            if runs and runs[-1][1] == length * stride:
-                runs[-1] = (runs[-1][0] * length, stride)
-            else:
-                runs.append((length, stride))
-        return cls(offset, tuple(runs) or ((1, 1),))
+        return cls(offset, tuple(merge_axes(axes)))
 
     @classmethod
     def of_view(cls, view: View) -> Self:
