@@ -24,6 +24,7 @@ def test_each_stated_limit_is_the_enforced_one() -> None:
     stated = [int(n.replace(",", "")) * UNITS.get(unit, 1) for n, unit in re.findall(r"(\d[\d,]*) ?([A-Za-z]*)", cells)]
     assert stated == [
         *(columns.MAX_COLUMNS, columns.MAX_ROW_BYTES, formats.MAX_CLASSES, values.MAX_NAME, formats.MAX_JSON_BYTES),
+        formats.MAX_JSON_DEPTH,
         *(excel.MAX_UNPACKED_BYTES, images.MAX_PIXELS, audio.MAX_SECONDS, audio._MAX_CHANNELS, audio._RATES[-1]),
         *(annotation_files.MAX_BYTES, archives.FREE_BYTES, archives.MAX_RATIO),
         *(archives.FREE_BYTES, formats._MAX_PARQUET_RATIO),

@@ -64,11 +64,18 @@ def find_messages(cell: Any) -> list[dict[str, Any]]:
 
 def unread_fields(turn: dict[str, Any]) -> Iterator[str]:
     """Yield the names of those fields of a message, and of its parts, whose values `to_messages` leaves out."""
+    if _is_plain(turn):
+        return
     yield from _unread(turn, _KNOWN_FIELDS, _CONTENT_FIELDS, _REASONING_FIELDS, _CALL_FIELDS)
     content = _first(turn, _CONTENT_FIELDS)
     for part in content if isinstance(content, list) else ():
         if isinstance(part, dict) and part.get("type") in (*_TEXT_PARTS, *_REASONING_PARTS):
             yield from (f"content.{name}" for name in _unread(part, frozenset({"type", *_PART_FIELDS}), _PART_FIELDS))
+
+
+def _is_plain(turn: dict[str, Any]) -> bool:
+    """Return whether a message has a role and a text and nothing else, as nearly all do. That spares most checks."""
+    return len(turn) == 2 and type(turn.get("role")) is str and type(turn.get("content")) is str
 
 
 def _unread(fields: dict[str, Any], known: frozenset[str], *synonyms: tuple[str, ...]) -> Iterator[str]:
@@ -108,7 +115,7 @@ def to_messages(value: Any, *, is_prompt: bool) -> list[ChatMessage]:
     for number, turn in enumerate(turns, 1):
         try:
             messages.append(_to_message(turn))
-            if not is_prompt:
+            if not (is_prompt or _is_plain(turn)):
                 _refuse_flags(turn, messages[-1]["role"])
         except (ValueError, TypeError, msgspec.ValidationError) as error:
             raise ValueError(f"message {number}: {error}") from error
@@ -125,6 +132,9 @@ def to_tools(value: Any) -> str:
 
 
 def _to_message(turn: dict[str, Any]) -> ChatMessage:
+    if _is_plain(turn) and turn["role"] in _PAIR:
+        turn["content"].encode()  # which rejects unpaired surrogates
+        return ChatMessage(role=turn["role"], content=turn["content"])
     turn = {name: value for name, value in turn.items() if value is not None}  # exporters write absent fields as null
     speaker = turn.get("role", turn.get("from"))
     if not isinstance(speaker, str):

@@ -32,6 +32,8 @@ def written_out(schema: Any, pieces: Iterable[Any]) -> Iterator[Any]:
 
 def _is_compact(arrow_type: Any) -> bool:
     """Return whether a type is a dictionary or a view, or has one at any depth of its lists and objects."""
+    if isinstance(arrow_type, pa.BaseExtensionType):
+        return _is_compact(arrow_type.storage_type)
     if isinstance(arrow_type, (pa.StructType, *_LISTS)):
         return any(_is_compact(arrow_type.field(index).type) for index in range(arrow_type.num_fields))
     return pa.types.is_dictionary(arrow_type) or arrow_type.id in _WITHOUT_VIEWS
@@ -41,6 +43,8 @@ def _written_out(cells: Any) -> Any:
     # Only the leaves are cast. Arrow's cast of a whole list corrupts a field that is null in every row.
     if not _is_compact(cells.type):
         return cells
+    while isinstance(cells, pa.ExtensionArray):
+        cells = cells.storage
     if isinstance(cells, pa.DictionaryArray):
         return _written_out(cells.dictionary).take(cells.indices)
     if isinstance(cells, pa.StructArray):

@@ -86,5 +86,7 @@ def lines_of(text: TextIO) -> Iterator[str]:
     """Yield the remaining lines of an open file, with their original endings. Raises ValueError for a huge line."""
     for line in iter(partial(text.readline, MAX_ROW_BYTES), ""):
         if len(line) == MAX_ROW_BYTES:
-            raise ValueError(f"a line exceeds {MAX_ROW_BYTES:,} characters")
+            raise ValueError(
+                f"a line exceeds {MAX_ROW_BYTES:,} characters, and a row may have at most {MAX_ROW_BYTES // 2**20} MiB"
+            )
         yield line

@@ -11,21 +11,25 @@ from typing import Any, cast
 import numpy as np
 import pyarrow.parquet as pq
 
+from hydra_node.datasets.columns import MAX_ROW_BYTES
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers.batches.rows import Batches, Located, Records, RowBatch
-from hydra_node.datasets.readers.parsing import archives, arrow, delimited, excel, headers, records
+from hydra_node.datasets.readers.parsing import archives, arrow, delimited, excel, headers, parquet_sizes, records
 from hydra_node.datasets.readers.parsing.files import File
 from hydra_node.datasets.readers.values import to_text
 from hydra_node.system import file_names
 
 MAX_CLASSES = 50_000
 MAX_JSON_BYTES = 256 * 1024 * 1024
+MAX_JSON_DEPTH = 100
 TEXT_CHARACTERS = 16_384
 _BUFFER_BYTES = 1024 * 1024
 _MAX_BATCH_BYTES = 1 << 30
 _MAX_PARQUET_RATIO = 2000  # dictionaries store a repeated value, such as a system prompt, only once
+_PARQUET_BOMB = f"possible decompression bomb: it expands over {_MAX_PARQUET_RATIO} times; use JSON Lines"
 _FIRST_LINES = 200  # by which a list of sentences is told from a table
 _NOT_SPACE = re.compile(r"\S")
+_STRING_OR_BRACKET = re.compile(r'"(?:[^"\\]|\\.)*+"|(?P<opening>[\[{])|(?P<closing>[\]}])')
 _JSON_REMEDY = "remove any titles, comments and commas before a closing bracket"
 
 Rows = Iterator[Located | RowBatch]
@@ -79,7 +83,9 @@ def read_jsonl(file: File) -> Records:
     for number, line in enumerate(file.lines("\n"), 1):
         if not line.isspace():
             try:
-                yield _record(f"{file.name}, line {number}", _JSON.decode(line))
+                yield _record(f"{file.name}, line {number}", _shallow(_JSON.decode(line), line))
+            except RecursionError:
+                raise _too_deep(f"{file.name}, line {number}") from None
             except ValueError as error:
                 reason = getattr(error, "msg", error)
                 raise InvalidDataError(
@@ -102,14 +108,50 @@ def read_json(file: File) -> Records:
     while start := _NOT_SPACE.search(text, end):
         try:
             document, end = _JSON.raw_decode(text, start.start())
+            documents.append(_shallow(document))
+        except RecursionError:
+            raise _too_deep(f"{file.name}, line {_too_deep_line(text, start.start())}") from None
         except json.JSONDecodeError as error:
             where = f"{file.name}, line {error.lineno}, character {error.colno}"
             raise InvalidDataError(f"{where}: invalid JSON ({error.msg})", remedy=_JSON_REMEDY) from error
-        documents.append(document)
     if len(documents) == 1 and isinstance(documents[0], dict):
         _refuse_wrapped_rows(file, documents[0])
     rows = chain.from_iterable(each if isinstance(each, list) else [each] for each in documents)
     return (_record(f"{file.name}, row {number}", row) for number, row in enumerate(rows, 1))
+
+
+def _shallow(value: Any, written: str = "") -> Any:
+    """Return a value, or raise RecursionError as the decoder does, if later steps could not descend into it.
+
+    The text in which it is `written` spares the search if that has few brackets.
+    """
+    if written and written.count("[") + written.count("{") <= MAX_JSON_DEPTH:
+        return value
+    level = [[value]]
+    for _ in range(MAX_JSON_DEPTH + 1):
+        inner = chain.from_iterable(each.values() if isinstance(each, dict) else each for each in level)
+        level = [each for each in inner if isinstance(each, (dict, list))]
+        if not level:
+            return value
+    raise RecursionError
+
+
+def _too_deep_line(text: str, start: int) -> int:
+    """Return the number of the line in which the JSON value at `start` exceeds `MAX_JSON_DEPTH`."""
+    depth = 0
+    for token in _STRING_OR_BRACKET.finditer(text, start):
+        depth += bool(token["opening"]) - bool(token["closing"])
+        if depth > MAX_JSON_DEPTH:
+            return 1 + text.count("\n", 0, token.start())
+    return 1 + text.count("\n", 0, start)
+
+
+def _too_deep(where: str) -> InvalidDataError:
+    return InvalidDataError(
+        f"{where}: lists and objects are nested too deeply",
+        expected=f"at most {MAX_JSON_DEPTH} levels",
+        remedy="flatten or remove that field",
+    )
 
 
 def _refuse_wrapped_rows(file: File, document: dict[str, Any]) -> None:
@@ -146,6 +188,10 @@ def read_parquet(file: File) -> Batches:
         # Every row of a batch may repeat a dictionary value as large as its row group.
         size = min(size, 1 + _MAX_BATCH_BYTES // (1 + max(_row_group_bytes(source.metadata), default=0)))
         limit = archives.FREE_BYTES + _MAX_PARQUET_RATIO * file.path.stat().st_size
+        expansion = parquet_sizes.measure(file.path, limit)
+        if expansion.total > limit:
+            raise ValueError(_PARQUET_BOMB)
+        size = min(size, 1 + MAX_ROW_BYTES // (1 + expansion.widest))
         pieces = arrow.written_out(source.schema_arrow, source.iter_batches(size, use_threads=False))
         yield from arrow.to_batches(source.schema_arrow, _within_limit(pieces, limit), file.name)
 
@@ -156,7 +202,7 @@ def _within_limit(batches: Iterator[Any], limit: int) -> Iterator[tuple[Any, int
         size = batch.get_total_buffer_size()  # `nbytes` takes as long as reading the batch
         limit -= size
         if limit < 0:
-            raise ValueError(f"possible decompression bomb: it expands over {_MAX_PARQUET_RATIO} times; use JSON Lines")
+            raise ValueError(_PARQUET_BOMB)
         yield batch, size
 
 

@@ -1,5 +1,6 @@
 """Recognize the files that annotate recordings, and parse each by its format."""
 
+import mmap
 import re
 from collections.abc import Sequence
 from contextlib import suppress
@@ -7,7 +8,17 @@ from enum import IntEnum, auto
 from pathlib import Path
 
 from hydra_node.datasets import audio
-from hydra_node.datasets.annotations import Annotations, drafts, elan, elan_text, kaldi, lab, praat, subtitles
+from hydra_node.datasets.annotations import (
+    Annotations,
+    MediaLink,
+    drafts,
+    elan,
+    elan_text,
+    kaldi,
+    lab,
+    praat,
+    subtitles,
+)
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers.parsing.archives import explain_read_errors
 from hydra_node.datasets.readers.parsing.files import File
@@ -15,6 +26,8 @@ from hydra_node.system import terminal
 
 MAX_BYTES = 128 * 1024 * 1024
 _START_BYTES = 8192
+_LARGE_BYTES = 4 * 1024 * 1024
+_TIME_VALUE = re.compile(rb'TIME_VALUE="(\d{1,15})"')
 _STATES_ENCODING = re.compile(
     rb"""\s*+(?:<\?xml(?:[^>]*?\sencoding\s*=\s*["'](?P<name>[\w.-]+))?|WEBVTT|File type = "ooTextFile)"""
 )
@@ -113,6 +126,25 @@ def parse(file: File, form: AnnotationFormat, variant: str = "") -> Sequence[Ann
                 return kaldi.parse(
                     read_text(file), *(read_text(each) if each.path.is_file() else "" for each in others)
                 )
+
+
+def glance(file: File) -> tuple[Sequence[MediaLink], list[float]]:
+    """Return the recordings and all times in seconds of a large .eaf file, in a small part of the time of `parse`.
+
+    Both are empty for a small file, and for one whose faults only `parse` can name.
+    """
+    with explain_read_errors(file.name), file.path.open("rb") as binary:
+        if not _LARGE_BYTES < file.path.stat().st_size <= MAX_BYTES:
+            return (), []
+        with mmap.mmap(binary.fileno(), 0, access=mmap.ACCESS_READ) as content:
+            start, end = content.find(b"<TIME_ORDER>", 0, _LARGE_BYTES), content.find(b"</TIME_ORDER>")
+            if not 0 < start < end:
+                return (), []
+            try:
+                media = elan.parse(content[:start].decode("utf-8-sig") + "</ANNOTATION_DOCUMENT>").media
+            except ValueError:
+                return (), []
+            return media, [int(each) / 1000 for each in _TIME_VALUE.findall(content, start, end)]
 
 
 def read_text(file: File) -> str:

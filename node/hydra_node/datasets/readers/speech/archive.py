@@ -6,6 +6,7 @@ in memory at a time, and the rows wait on disk.
 
 import json
 import math
+import statistics
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -27,12 +28,15 @@ from hydra_node.datasets.readers.speech import annotation_files, channels, pairi
 from hydra_node.datasets.readers.speech.annotation_files import AnnotationFormat
 
 _SHOWN = 12
+_MANY_TIMES = 1000  # fewer parts are tried one by one, so that each fault is named
 _NAME_TIERS = "pass --tier with the name of the tier that has what is said; name several if each speaker has one"
 _NO_RECORDING = "whose recording is not in the folder"
 _NO_TRANSCRIPT = "without a transcript; see --tier"
 _TOO_LONG = f"longer than {audio.MAX_SECONDS} seconds"
+_PAST_THE_END = "after the end of their recording"
 _UNCHECKED = "that are as Hydra has drafted them"
 _REMEDIES = {
+    _PAST_THE_END: "correct the times, or check that the annotations belong to this recording",
     _UNCHECKED: "once a person has checked those, delete their copies on the tier of drafts below",
     _NO_RECORDING: "put the recordings and their annotations into one folder, under the same names, and choose that",
     _TOO_LONG: "divide them at pauses in the program that made them, or add a tier with the times of their words; "
@@ -119,6 +123,10 @@ class AnnotatedRecordings:
         sounds = NameIndex(self._media.found)
         claims = defaultdict(list)
         for path, (file, form) in self._files.items():
+            if form is AnnotationFormat.ELAN and not self._options.skip_unusable:
+                links, times = annotation_files.glance(file)
+                if times and (found := pairing.find_recording(path, links, sounds, by_own_name=True)):
+                    self._check_length(file.name, found.recording, [each + found.offset for each in times])
             described = self._parse(path, "")
             if not described:
                 self._files_left_out[_NO_TRANSCRIPT].append(file.name)
@@ -130,6 +138,36 @@ class AnnotatedRecordings:
                     linked = f" (for {each.media[0].path[-40:]})" if each.media else ""
                     self._files_left_out[_NO_RECORDING].append(path.name + linked)
         return {recording: self._best(each) for recording, each in claims.items()}
+
+    def _check_length(self, name: str, recording: Path, times: Sequence[float]) -> float:
+        """Return where a recording ends if that is before most of many `times` in the file `name`, or else infinity.
+
+        Raises:
+            InvalidDataError: It ends before them, and the user has not asked to leave out what is unusable.
+        """
+        if len(times) < _MANY_TIMES:
+            return math.inf
+        middle, length = statistics.median_low(times), 0.0
+        try:
+            sound = self._media.open_recording(recording)
+            if sound.stated_seconds() > middle:
+                return math.inf
+            for stretch in sound.waveforms():  # the stated length may be wrong
+                length += len(stretch) / audio.SAMPLE_RATE
+                if length > middle:
+                    return math.inf
+        except InvalidDataError:
+            if not length:
+                return math.inf  # the same fault is named for each part
+        finally:
+            self._media.close()
+        if self._options.skip_unusable:
+            return length
+        raise InvalidDataError(
+            f"{recording.name} lacks most parts of {name}: it ends at {_clock(length)}, and their times go on to "
+            f"{_clock(max(times))}",
+            remedy=f"{_REMEDIES[_PAST_THE_END]}, or pass --skip-unusable to leave those parts out",
+        )
 
     def _best(self, claims: Sequence[_Claim]) -> list[_Claim]:
         closest = max(each.pairing.closeness for each in claims)
@@ -152,7 +190,12 @@ class AnnotatedRecordings:
         self._other_tiers |= {tier.name: None for tier in present if tiers.spoken(tier)}
         parts = [(each, claim) for claim, tier in read for each in self._segments(tier, present, claim, recording)]
         self._solos[recording] = channels.find_solos(_all_speech(owners, read))
+        starts = [segment.start + claim.pairing.offset for segment, claim in parts]
+        end = self._check_length(self._name(claims[0]), recording, starts)
         for segment, claim in sorted(parts):
+            if segment.start + claim.pairing.offset >= end:
+                self._parts_left_out[_PAST_THE_END].append(claim.path.name)
+                continue
             self._has_speakers |= bool(segment.speaker)
             self._read_tiers[segment.tier] += 1
             yield f"{self._name(claim)} at {_clock(segment.start)}", _shifted(segment, claim.pairing.offset)

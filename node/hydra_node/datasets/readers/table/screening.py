@@ -102,8 +102,9 @@ def _search(column: str, cell: Any) -> tuple[list[PersonalDataMatch], bool]:
     """Return the first piece of each kind of personal data in a cell, and whether the cell is one long number."""
     found: dict[PersonalData, PersonalDataMatch] = {}
     is_long_number = False
-    for heading, text in _texts(column, cell):
-        is_long_number = not isinstance(cell, list | dict) and bool(_LONG_NUMBER.fullmatch(text))
+    is_single = not isinstance(cell, list | dict)
+    for heading, text in dict.fromkeys(_texts(column, cell)):  # each message of a chat repeats the names of its fields
+        is_long_number = is_single and bool(_LONG_NUMBER.fullmatch(text))
         for finding in personal_data.search(text, heading):
             found.setdefault(finding.kind, finding)
     return list(found.values()), is_long_number
@@ -111,7 +112,7 @@ def _search(column: str, cell: Any) -> tuple[list[PersonalDataMatch], bool]:
 
 def _texts(heading: str, cell: Any) -> Iterator[tuple[str, str]]:
     """Yield each text or single number within a cell, after the name of its column or field."""
-    if isinstance(cell, str | int | float | Decimal):
+    if isinstance(cell, (str, int, float, Decimal)):
         yield heading, values.to_text(cell).strip().removesuffix(".0")
     elif isinstance(cell, bytes):
         # Some programs store their texts as binary columns. An image is hardly ever free of zeros and valid UTF-8.
@@ -128,5 +129,5 @@ def _texts(heading: str, cell: Any) -> Iterator[tuple[str, str]]:
         if 2 <= len(cell) <= 4 and isinstance(cell[0], float):  # a position, if the heading says so
             yield heading, str(cell[0])
         for each in cell:
-            if isinstance(each, bytes | dict | list | tuple):
+            if isinstance(each, (bytes, dict, list, tuple)):
                 yield from _texts(heading, each)
