@@ -14,9 +14,9 @@ Get = Callable[[Cid], bytes]
 """Returns the block that has a CID, verified."""
 
 
-def is_directory(cid: Cid, get: Get) -> bool:
-    """Return whether `cid` is a basic or a sharded directory. Raises MalformedNodeError if it is not UnixFS."""
-    return cid.codec is not Multicodec.RAW and read_node(cid, get(cid)).kind in (UnixfsKind.DIRECTORY, UnixfsKind.SHARD)
+def kind_of(cid: Cid, get: Get) -> UnixfsKind:
+    """Return whether `cid` is a file, a directory or something else. Raises MalformedNodeError if it is not UnixFS."""
+    return UnixfsKind.FILE if cid.codec is Multicodec.RAW else read_node(cid, get(cid)).kind
 
 
 def entries(cid: Cid, get: Get) -> Iterator[tuple[str, Cid]]:
@@ -66,11 +66,18 @@ def plain_name(name: str) -> str:
     return file_names.escape(name)
 
 
-def walk_tree(root: Cid, get: Get, target: Path) -> Iterator[tuple[Cid, Path]]:
-    """Create a tree's directories at `target`, and yield the CID and the destination of each of its files."""
+def walk_tree(root: Cid, get: Get, target: Path, on_symlink: Callable[[Path], object]) -> Iterator[tuple[Cid, Path]]:
+    """Create a tree's directories at `target`, and yield the CID and the destination of each of its files.
+
+    A symbolic link could lead to any file on this machine, so `on_symlink` only gets its path within the tree.
+    """
     pending = [(root, target)]
     for cid, path in pending:
-        if not is_directory(cid, get):
+        kind = kind_of(cid, get)
+        if kind is UnixfsKind.SYMLINK and path != target:
+            on_symlink(path.relative_to(target))
+            continue
+        if kind not in (UnixfsKind.DIRECTORY, UnixfsKind.SHARD):
             yield cid, path
             continue
         path.mkdir()

@@ -89,8 +89,15 @@ def encode_dag_pb(links: Sequence[Link], data: bytes | None) -> bytes:
     return encoded
 
 
-def decode_dag_pb(block: bytes) -> PbNode:
-    """Decode a dag-pb block. Raises MalformedNodeError if it is invalid, has too many links, or links to dag-cbor."""
+def replace_links(block: bytes, change: Callable[[bytes], bytes]) -> bytes:
+    """Return a dag-pb block with `change` applied to the binary CID of each link. Raises MalformedNodeError."""
+    node = _parse_node(block)
+    for link in node.Links:
+        link.Hash = change(link.Hash)
+    return bytes(node.SerializeToString())
+
+
+def _parse_node(block: bytes) -> Any:
     node = _PBNode()
     try:
         if len(block) - len(_Skimmed.FromString(block).first) > _MAX_LINK_BYTES:
@@ -100,6 +107,12 @@ def decode_dag_pb(block: bytes) -> PbNode:
         raise MalformedNodeError(f"not a dag-pb node ({error})") from error
     if len(node.Links) > MAX_LINKS:
         raise MalformedNodeError(f"dag-pb node has {len(node.Links)} links", expected=f"at most {MAX_LINKS}")
+    return node
+
+
+def decode_dag_pb(block: bytes) -> PbNode:
+    """Decode a dag-pb block. Raises MalformedNodeError if it is invalid, has too many links, or links to dag-cbor."""
+    node = _parse_node(block)
     try:
         links = tuple(Link(Cid.from_bytes(link.Hash), link.Name.decode(), link.Tsize) for link in node.Links)
     except InvalidCidError as error:

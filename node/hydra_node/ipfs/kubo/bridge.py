@@ -7,7 +7,7 @@ this node fetch what a private daemon holds, and hand it on.
 """
 
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,7 +15,8 @@ from hydra_node.ipfs.atomic_files import atomic_create
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.ipld.directories import walk_tree
+from hydra_node.ipfs.ipld.directories import resolve, walk_tree
+from hydra_node.ipfs.ipld.inlined import InlinedBlocks
 from hydra_node.ipfs.ipld.links import decode_links, walk_dag
 from hydra_node.ipfs.kubo.client import IpfsClient
 
@@ -50,21 +51,25 @@ def copy_from_kubo(store: BlockStore, root: Cid, kubo: IpfsClient, progress: Pro
     store.pin(root)
 
 
-def download(kubo: IpfsClient, root: Cid, path: Path, progress: Progress) -> None:
+def download(kubo: IpfsClient, root: Cid, path: Path, progress: Progress, names: Sequence[str] = ()) -> list[Path]:
     """Save a file or folder from IPFS at the new `path`, verified and atomically. No block store gets a copy.
+
+    The `names` lead from the folder `root` to what is wanted. Symbolic links are left out, and their paths returned.
 
     Raises:
         StorageError: The content is not found, is no file or folder, or takes over a third of the free disk space.
     """
     # Kubo's blocks, this copy and the dataset that is made of it may share one disk.
     room = shutil.disk_usage(path.parent).free // 3
-    copied = 0
+    copied, get = 0, InlinedBlocks(kubo.block)
+    symlinks: list[Path] = []
     try:
         with atomic_create(path) as temporary:
-            for cid, target in walk_tree(root, kubo.block, temporary):
+            for cid, target in walk_tree(resolve(root, names, get), get, temporary, symlinks.append):
                 with target.open("xb") as file:
-                    for chunk in kubo.chunks(cid, room - copied):
+                    for chunk in kubo.chunks(cid, room - copied, get=get):
                         copied += file.write(chunk)
                         progress(copied)
     except OSError as error:
         raise StorageError(f"{root} cannot be saved in {path.parent} ({error.strerror})") from error
+    return symlinks

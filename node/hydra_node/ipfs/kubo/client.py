@@ -6,7 +6,7 @@ import re
 import threading
 import time
 import warnings
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -170,13 +170,18 @@ class IpfsClient:
         content.writelines(self.chunks(cid, max_bytes, timeout=timeout))
         return content.getvalue()
 
-    def chunks(self, cid: Cid, max_bytes: int, *, timeout: float | None = None) -> Iterator[bytes]:
-        """Yield the verified contents of the UnixFS file `cid`, block by block. Raises as `cat` does."""
+    def chunks(
+        self, cid: Cid, max_bytes: int, *, timeout: float | None = None, get: Callable[[Cid], bytes] | None = None
+    ) -> Iterator[bytes]:
+        """Yield the verified contents of the UnixFS file `cid`, block by block. Raises as `cat` does.
+
+        The blocks come from `get`, if that is given, and otherwise from the method `block`.
+        """
         # Kubo's own `cat` returns only the content, which cannot be verified without knowing how it was chunked.
         walk = unixfs.FileWalk(cid, max_bytes)
         timer = _StallTimer(cid, self._seconds(timeout))
         while walk.wanted is not None:
-            chunk = walk.feed(self.block(walk.wanted, timeout=timeout))
+            chunk = walk.feed(get(walk.wanted) if get else self.block(walk.wanted, timeout=timeout))
             timer.advance(len(chunk))
             yield chunk
 

@@ -6,6 +6,7 @@ from functools import cache
 from pathlib import Path
 
 from hydra_node.datasets import importing
+from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.readers.parsing.sniffing import guess_suffix
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy
@@ -49,7 +50,10 @@ def local_copy(session: Session, source: str) -> str:
         path = Path(tempfile.mkdtemp(dir=_scratch().folder), directories.plain_name(names[-1] if names else str(root)))
         with connect(session) as kubo:
             progress = show_progress(session, source)
-            bridge.download(kubo, directories.resolve(root, names, kubo.block), path, progress)
+            symlinks = bridge.download(kubo, root, path, progress, names)
+        if symlinks:
+            listed = abbreviate([each.as_posix() for each in symlinks])
+            session.note(f"WARNING: left out {len(symlinks):,} symbolic link(s) of {source}: {listed}")
         _downloads[source] = _with_suffix(session, path) if path.is_file() and not path.suffix else path
     return str(_downloads[source])
 
