@@ -2,8 +2,9 @@
 
 import asyncio
 import logging
+from contextlib import suppress
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import urljoin, urlsplit
 from xml.etree.ElementTree import Element, ParseError, SubElement, tostring
 
 import aiohttp
@@ -123,12 +124,32 @@ async def _list_connections(location: str) -> list[Element]:
     """Return the entries in a device's description of the services that can map ports. Raises PeerError."""
     try:
         answer = await _Requester().async_http_request(HttpRequest("GET", location, {}, None))
-        entries = fromstring(answer.body or "").iterfind(".//device:service", NS)
+        description = fromstring(answer.body or "")
+        _apply_url_base(description, location)
     except _FAILURES as error:
         raise PeerError(_UNREADABLE) from error
-    kinds = ((each, each.findtext("device:serviceType", "", NS)) for each in entries)
+    kinds = (
+        (each, each.findtext("device:serviceType", "", NS)) for each in description.iterfind(".//device:service", NS)
+    )
     found = [each for each, kind in kinds if ":WANIPConnection:" in kind or ":WANPPPConnection:" in kind]
     return found[:_MOST_CONNECTIONS]
+
+
+def _apply_url_base(description: Element, location: str) -> None:
+    """Resolve the services' URLs against a description's `URLBase`, as UPnP 1.0 asks and the library does not.
+
+    A base on another host is ignored. Routers keep their factory's address there, and no third host is to be asked.
+    """
+    base = description.findtext("device:URLBase", "", NS).strip()
+    try:
+        is_own = urlsplit(base).hostname == urlsplit(location).hostname
+    except ValueError as error:
+        log.debug("the router at %s has a malformed URLBase: %s", location, error)
+        return
+    for name in ("SCPDURL", "controlURL", "eventSubURL") if is_own else ():
+        for url in description.iterfind(f".//device:service/device:{name}", NS):
+            with suppress(ValueError):  # a malformed one must spoil only its own service
+                url.text = url.text and urljoin(base, url.text.strip())
 
 
 async def _connect(location: str, entry: Element) -> Router:

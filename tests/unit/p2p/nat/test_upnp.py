@@ -283,3 +283,18 @@ async def test_a_canceled_renewal_leaves_no_lease(router: FakeRouter) -> None:
     await asyncio.wait([renewal])
     await mapping.remove()
     assert "AddPortMapping" in router.asked and not router.leases
+
+
+async def test_urls_are_relative_to_the_base_that_a_router_names(router: FakeRouter) -> None:
+    other = FakeRouter()
+    async with RawTestServer(other.answer, host="127.0.0.1") as server:
+        router.device = f"<URLBase>http://127.0.0.1:{server.port}/</URLBase>{device(service(IP, 'control', 'actions'))}"
+        assert (await renewed()).failure == ""
+    assert other.leases.keys() == BOTH and not router.leases
+
+
+@pytest.mark.parametrize("base", ["http://localhost:{port}/foreign/", "http://[", ""])
+async def test_a_base_on_another_host_is_ignored(router: FakeRouter, base: str) -> None:
+    router.device = f"<URLBase>{base.format(port=router.port)}</URLBase>{device(service(IP, 'control', 'actions'))}"
+    assert (await renewed()).failure == ""
+    assert router.leases.keys() == BOTH
