@@ -10,7 +10,8 @@ import asyncio
 import contextlib
 import logging
 import sys
-from collections.abc import AsyncIterator, Coroutine, Iterable
+import threading
+from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator
 from typing import Any, Self
 
 from hydra_node.system.threads import ShrinkingPool
@@ -111,17 +112,46 @@ or executes a contract therefore delays every turn by 40 ms.
 """
 
 
+class _QuickSwitches:
+    """Lowers the interpreter's switch interval for as long as any event loop runs, in whichever thread."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._loops = 0
+        self._usual = self._lowered = 0.0
+
+    @contextlib.contextmanager
+    def held(self) -> Iterator[None]:
+        with self._lock:
+            if not self._loops:
+                self._usual = sys.getswitchinterval()
+                sys.setswitchinterval(min(self._usual, SWITCH_SECONDS) + _HALF_MICROSECOND)
+                self._lowered = sys.getswitchinterval()
+            self._loops += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._loops -= 1
+                # The program may have chosen an interval of its own meanwhile.
+                if not self._loops and sys.getswitchinterval() == self._lowered:
+                    sys.setswitchinterval(self._usual + _HALF_MICROSECOND)
+
+
+_HALF_MICROSECOND = 5e-7  # the interval is cut to whole microseconds, so rounding could shorten it each time
+_quick_switches = _QuickSwitches()
+
+
 def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine like `asyncio.run`, on uvloop if available.
 
-    This lowers the whole process's `sys.setswitchinterval` to `SWITCH_SECONDS`.
+    Until it returns, this lowers the whole process's `sys.setswitchinterval` to `SWITCH_SECONDS`.
     """
-    sys.setswitchinterval(min(sys.getswitchinterval(), SWITCH_SECONDS))
     loop_factory = None
     with contextlib.suppress(ImportError):  # uvloop does not support Windows
         import uvloop
 
         loop_factory = uvloop.new_event_loop
-    with asyncio.Runner(loop_factory=loop_factory) as runner:
+    with _quick_switches.held(), asyncio.Runner(loop_factory=loop_factory) as runner:
         runner.get_loop().set_default_executor(ShrinkingPool(MAX_THREADS, "asyncio"))
         return runner.run(main)
