@@ -3,12 +3,15 @@
 import re
 from collections.abc import Iterator
 
+import numpy as np
 import pytest
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from harness.phone_page import shows
-from hydra_node.collection.folder import Collection
-from tests.support.gateway import phone_browser
+from hydra_node.collection.folder import MAX_UNDOS, Collection
+from hydra_node.datasets import items
+from hydra_node.roles.sponsor.campaigns.free_speech import PICTURES
+from tests.support.gateway import check_layout, phone_browser
 from tests.support.recordings import tone
 from tests.support.small_host import SmallHost
 
@@ -78,3 +81,38 @@ def test_the_next_person_sends_a_withdrawal_once(small_host: SmallHost, small_ph
     page = small_host.open_as(small_phone, "Ada")
     shows(page, "#submitted .summary", "Items: 2")
     assert texts(collection) == ["kept", "regretted"]
+
+
+def test_the_page_promises_an_undo_only_if_there_is_one(small_host: SmallHost, small_phone: BrowserContext) -> None:
+    small_host.give(small_host.create(), "Ada", audio=tone(440), text="regretted")
+    page = small_host.open_as(small_phone, "Ada")
+    for _ in range(MAX_UNDOS):
+        tap(page, "Withdraw")
+        shows(page, "dialog[open]", "You can undo this")
+        tap(page, "Yes, withdraw it")
+        tap(page, "Undo")
+    tap(page, "Withdraw")
+    shows(page, "dialog[open]", "This is final. You cannot undo it.")
+    tap(page, "Yes, withdraw it")
+    expect(page.locator("#submissions")).to_be_hidden()
+    shows(page, "#unsent-count", "Nothing waits")
+
+
+def test_an_answer_is_told_by_its_picture_and_its_sound(small_host: SmallHost, small_phone: BrowserContext) -> None:
+    collection = small_host.create(columns=PICTURES.columns, prompted=("picture",))
+    pictures = [np.full((8, 8, 3), shade, np.uint8) for shade in (0, 200)]
+    collection.change_prompts([items.encode(PICTURES.columns[:1], {"picture": each}) for each in pictures])
+    for seconds, picture in enumerate(pictures, 1):
+        small_host.give(collection, "Ada", picture=picture, audio=tone(440, seconds))
+    page = small_host.open_as(small_phone, "Ada")
+    expect(page.locator("#submitted img")).to_have_count(2)
+    latest, other = (each.get_attribute("src") or "" for each in page.locator("#submitted img").all())
+    assert latest != other
+
+    tap(page, "Withdraw")
+    expect(page.locator("dialog[open] img")).to_have_attribute("src", latest)
+    page.locator("dialog[open] .play").tap()
+    page.wait_for_function("() => document.querySelector('audio').duration === 2")
+    check_layout(page, "withdraw-answer")
+    tap(page, "Yes, withdraw it")
+    expect(page.locator(".withdrawn img")).to_have_attribute("src", latest)

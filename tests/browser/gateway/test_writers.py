@@ -6,12 +6,13 @@ import pytest
 from playwright.sync_api import Browser, BrowserContext, Page, Route, expect
 
 from harness.phone_page import answer_part, hear_part, shows
-from hydra_node.collection import parts
-from hydra_node.collection.entries import Round
+from hydra_node.collection import files, parts
+from hydra_node.collection.entries import Archived, ArchivePart, Round
 from hydra_node.collection.texts import ORGANIZER
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from tests.support.collections import SPEECH, add_archive, offer
 from tests.support.gateway import check_layout, phone_browser
+from tests.support.recordings import tone
 from tests.support.small_host import SmallHost
 
 pytestmark = pytest.mark.slow
@@ -93,3 +94,29 @@ def test_a_writer_gets_another_collections_part_with_the_groups_letters(
     page.locator("#write").tap()
     expect(page.locator("#part .letters button")).to_have_text(["á", "ŋ", "ɔ", "ɛ"])
     expect(page.locator("#writing-collection")).to_have_value("2")
+
+
+def test_a_part_is_paused_and_moved_but_not_skipped(small_host: SmallHost, small_phone: BrowserContext) -> None:
+    clip, file = files.encode_clip(tone(440, 20))
+    recording = Archived(key=1, name="a.wav", source="a", parts=(ArchivePart(clip, 0, 20),), is_whole=True)
+    parts.add_parts(small_host.create(), [recording], {clip: file})
+    page = small_host.open_as(small_phone, "Ada")
+    page.locator("#write").tap()
+    play, player = page.locator("#part .play"), page.locator("audio")
+    play.tap()
+    page.wait_for_function("() => document.querySelector('audio').currentTime > 0.5")
+    page.get_by_role("button", name="Pause").tap()
+    expect(play).to_have_text("Play (20.0 s)")
+    assert player.evaluate("(player) => player.paused && player.currentTime > 0.5")
+    check_layout(page, "paused")
+
+    page.get_by_label("Position in the recording").fill("19")
+    play.tap()
+    assert player.evaluate("(player) => player.currentTime") >= 19
+    page.wait_for_function("() => document.querySelector('audio').ended")
+    expect(play).to_have_text("Play (20.0 s)")
+    expect(page.get_by_role("button", name="It has no words")).to_be_disabled()
+
+    player.evaluate("(player) => { player.playbackRate = 16; }")
+    play.tap()
+    expect(page.get_by_role("button", name="It has no words")).to_be_enabled()

@@ -18,9 +18,10 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
+from hydra_node.collection import files
 from hydra_node.collection.entries import StoredRow
 from hydra_node.collection.files import DamagedFileError
-from hydra_node.collection.folder import Collection, Collections
+from hydra_node.collection.folder import MAX_UNDOS, Collection, Collections
 from hydra_node.collection.state import Upload
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
@@ -57,6 +58,7 @@ class _Upload(msgspec.Struct):
     is_final: bool
     withdrawal: str  # the ID of its withdrawal, or ""
     undo_until: int
+    has_no_undo: bool = False  # whether a withdrawal would be final, since so many have been undone
 
 
 class _Given(msgspec.Struct):
@@ -64,6 +66,7 @@ class _Given(msgspec.Struct):
     title: str
     media: Sequence[str]  # the kinds of cells that are sent only on request
     uploads: list[_Upload]
+    has_media_prompts: bool  # whether people answer pictures or recordings
 
 
 class _Change(msgspec.Struct, forbid_unknown_fields=True):
@@ -92,6 +95,7 @@ class GivenApi:
         return [
             web.get("/data/given", self._list),
             web.get("/data/given/{collection:[0-9]{1,18}}/{key}", self._show),
+            web.get("/data/given/{collection:[0-9]{1,18}}/{key}/prompt", self._show_prompt),
             web.post("/data/given/withdraw", self._withdraw),
             web.post("/data/given/undo", self._undo),
         ]
@@ -131,26 +135,45 @@ class GivenApi:
                 _Item(_key(upload, row), _texts(texts, row), *_outcome(review))
                 for row, review in zip(upload.rows, found, strict=True)
             ]
-            return _Upload(names, shown, all(each and _is_final(each) for each in found), "", 0)
+            is_final = all(each and _is_final(each) for each in found)
+            return _Upload(names, shown, is_final, "", 0, has_no_undo=upload.received.undos >= MAX_UNDOS)
 
         media = sorted({column.kind for column in _media_columns(collection)})
-        return _Given(collection.number, terms.title, media, [describe(each) for each in uploads])
+        return _Given(
+            collection.number,
+            terms.title,
+            media,
+            [describe(each) for each in uploads],
+            bool(_prompt_columns(collection)),
+        )
 
     async def _show(self, request: web.Request) -> web.StreamResponse:
         """Return the recordings and photos of one of the person's items that is not withdrawn."""
+        return await self._send_media(request, _media_columns, lambda _, upload: upload.rows)
+
+    async def _show_prompt(self, request: web.Request) -> web.StreamResponse:
+        """Return the picture or recording that a withdrawn item has answered, by which the person can tell the item."""
+        return await self._send_media(request, _prompt_columns, Collection.withdrawn_rows)
+
+    async def _send_media(
+        self,
+        request: web.Request,
+        columns_of: Callable[[Collection], list[Column]],
+        rows_of: Callable[[Collection, Upload], Sequence[StoredRow]],
+    ) -> web.StreamResponse:
         number, key = int(request.match_info["collection"]), request.match_info["key"]
 
         def answer() -> web.Response:
             person, collection = reload_person(self._book, person_of(request)), self._collection(number)
-            own = _uploads_of(collection, person)
-            row = next((row for each in own for row in each.rows if _key(each, row) == key), None)
+            own, columns = _uploads_of(collection, person), columns_of(collection)
+            row = next((row for each in own for row in rows_of(collection, each) if _key(each, row) == key), None)
             if row is None:
                 raise web.HTTPNotFound(text=_NOT_FOUND)
             try:
-                cells = items.parse(collection.terms.columns, collection.read(row))
+                cells = items.parse(columns, files.to_item(collection.path, columns, row))
             except DamagedFileError:  # whose message names the host's folders
                 raise web.HTTPNotFound(text="The host cannot read this. Tell the organizer.") from None
-            return json_response(preview_row(_media_columns(collection), cells, THUMBNAIL_SIDE))
+            return json_response(preview_row(columns, cells, THUMBNAIL_SIDE))
 
         async with self._readers:
             return await asyncio.to_thread(answer)
@@ -208,6 +231,10 @@ def _uploads_of(collection: Collection, person: Person) -> list[Upload]:
 
 def _media_columns(collection: Collection) -> list[Column]:
     return [column for column in collection.terms.columns if column.kind in _MEDIA]
+
+
+def _prompt_columns(collection: Collection) -> list[Column]:
+    return [column for column in _media_columns(collection) if column.name in collection.terms.prompted]
 
 
 def _texts(columns: Sequence[Column], row: StoredRow) -> list[Preview]:

@@ -16,6 +16,7 @@ const SPEECH_RATIO = 2.5; // 8 dB: speech rises further above its quiet frames, 
 const TAP_FRAMES = 4; // so many loud frames may be a tap on the screen
 const CLIPPED_SAMPLE = 0.9 * FULL_SCALE; // encoding and resampling blur the limit
 const CLIPPED_SHARE = 0.01;
+const HEARD_SHARE = 0.9; // moving to the end is not hearing
 const DECIMATION = 3;
 const CUTOFF = 7400 / (DECIMATION * SAMPLE_RATE); // in cycles per sample, and just below what a clip can hold
 const FILTER_REACH = 64;
@@ -125,7 +126,46 @@ function trim(waveform) {
 // One element for all clips, so that two never play at once. Unlike Web Audio, it ignores an iPhone's mute switch.
 const player = document.querySelector("audio");
 
-/** Return a button that plays exactly the samples of `clip`. It gets the class "heard" once it has played them all. */
+/** Moves within the clip that the player holds. It stays below that clip's button, so nothing shifts when it ends. */
+const slider = h("input", {
+  type: "range",
+  class: "position",
+  step: "any",
+  "aria-label": t("Position in the recording"),
+});
+/** @type {{button: HTMLElement, title: string} | undefined} The button whose clip the player holds, and its own words. */
+let loaded;
+
+slider.addEventListener("input", () => {
+  player.currentTime = Number(slider.value);
+});
+player.addEventListener("timeupdate", () => {
+  slider.value = String(player.currentTime);
+});
+for (const event of ["play", "pause"]) player.addEventListener(event, showPlaying);
+player.addEventListener("ended", () => {
+  const { played, duration } = player;
+  const heard = Array.from({ length: played.length }, (_, index) => played.end(index) - played.start(index));
+  if (!loaded || heard.reduce((sum, each) => sum + each, 0) < HEARD_SHARE * duration) return;
+  loaded.button.classList.add("heard");
+  loaded.button.dispatchEvent(new Event("hydra-heard", { bubbles: true }));
+});
+
+function showPlaying() {
+  if (!loaded) return;
+  loaded.button.textContent = player.paused ? loaded.title : t("Pause");
+  loaded.button.classList.toggle("playing", !player.paused);
+}
+
+/** Stop the player, and give the button of its clip its own words back. */
+function unload() {
+  player.pause();
+  showPlaying();
+  slider.remove();
+  loaded = undefined;
+}
+
+/** Return a button that plays and pauses exactly the samples of `clip`. It gets the class "heard" once it has played them. */
 export function playButton(clip, status = "add-status") {
   const click = reporting(status, () => play(clip, button));
   const seconds = (clip.length / SAMPLE_RATE).toFixed(1);
@@ -138,6 +178,7 @@ export function fetchingPlayButton(fetchClip, status, title = t("Play")) {
   let clip;
   const click = reporting(status, async () => {
     if (!clip) {
+      unload();
       player.load(); // an iPhone lets a player start later only if it was used during a tap
       button.disabled = true;
       clip = await fetchClip().finally(() => {
@@ -151,12 +192,14 @@ export function fetchingPlayButton(fetchClip, status, title = t("Play")) {
 }
 
 async function play(clip, button) {
-  URL.revokeObjectURL(player.src);
-  player.src = URL.createObjectURL(toWav(clip));
-  player.onended = () => {
-    button.classList.add("heard");
-    button.dispatchEvent(new Event("hydra-heard", { bubbles: true }));
-  };
+  if (loaded?.button !== button) {
+    unload();
+    URL.revokeObjectURL(player.src);
+    player.src = URL.createObjectURL(toWav(clip));
+    loaded = { button, title: button.textContent };
+    Object.assign(slider, { max: clip.length / SAMPLE_RATE, value: 0 });
+    button.after(slider);
+  } else if (!player.paused) return player.pause();
   await player.play().catch((cause) => {
     const isInterrupted = cause.name === "AbortError"; // by the next tap
     if (!isInterrupted) throw new Error(t("This browser cannot play the recording."), { cause });

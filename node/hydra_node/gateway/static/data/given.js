@@ -5,7 +5,7 @@ import { formatTime } from "../format.js";
 import { currentPerson } from "../person.js";
 import { getJson } from "../request.js";
 import { t, translateDefault } from "../words.js";
-import { fetchingPlayButton } from "./audio.js";
+import { fetchingPlayButton, stopPlaying } from "./audio.js";
 import * as holdings from "./holdings.js";
 import { listEntry, parsePreviews, showCells } from "./items.js";
 import { showUnsentCount } from "./leftovers.js";
@@ -21,7 +21,7 @@ const STATUS = "given-status";
 
 /** How many entries each list shows, by its name, once the person has asked for more. */
 const lengths = new Map();
-/** The photos that were fetched, by the key of their item. */
+/** The photos that were fetched, by their path. */
 const photos = new Map();
 
 const mayUndo = () => currentPerson()?.state !== "removed";
@@ -92,28 +92,51 @@ function list(name, values, draw) {
  * @param {Collection} collection
  * @param {GivenItem} item
  */
-function entry({ number, media }, item) {
-  const fetchCells = async () => parsePreviews(await getJson(`/data/given/${number}/${item.key}`));
-  // An answer follows a recording that the sponsor has supplied.
-  const fetchClip = async () => (await fetchCells()).filter((cell) => cell.clip).pop().clip;
+function entry(collection, item) {
   const controls = [
     verdict(item),
-    media.includes("audio") && fetchingPlayButton(fetchClip, STATUS),
-    button(t("Withdraw"), () => withdrawOne(item)),
+    ownPlayButton(collection, item),
+    button(t("Withdraw"), () => withdrawOne(collection, item)),
   ];
   const element = listEntry(item.cells, h("div", { class: "controls" }, controls));
-  if (media.includes("image")) showPhotos(element, item.key, fetchCells);
+  if (collection.media.includes("image")) showPhotos(element, pathOf(collection, item));
   return element;
 }
 
-async function showPhotos(element, key, fetchCells) {
-  if (!photos.has(key)) photos.set(key, fetchCells());
+const pathOf = ({ number }, { key }) => `/data/given/${number}/${key}`;
+const fetchCells = async (path) => parsePreviews(await getJson(path));
+
+/** Return a button that plays the last recording at a path. An answer follows a recording that the sponsor has supplied. */
+function lastClipButton(path, title = undefined) {
+  return fetchingPlayButton(async () => (await fetchCells(path)).filter((cell) => cell.clip).pop().clip, STATUS, title);
+}
+
+const ownPlayButton = (collection, item) =>
+  collection.media.includes("audio") && lastClipButton(pathOf(collection, item));
+
+async function showPhotos(element, path) {
+  // Without the recordings that come with them, which would fill the memory.
+  if (!photos.has(path))
+    photos.set(
+      path,
+      fetchCells(path).then((cells) => cells.filter((cell) => cell.image)),
+    );
   try {
-    element.prepend(...showCells((await photos.get(key)).filter((cell) => cell.image)));
+    element.prepend(...showCells(await photos.get(path)));
   } catch (error) {
-    photos.delete(key);
+    photos.delete(path);
     element.prepend(h("div", { class: "cell quiet" }, error.message));
   }
+}
+
+/** Return the elements that tell which item was withdrawn. The host no longer gives out its own recording or photo. */
+function showWithdrawn(collection, item) {
+  if (!collection.has_media_prompts) return showCells(item.cells);
+  const path = `${pathOf(collection, item)}/prompt`;
+  const hasPictures = collection.media.includes("image");
+  const prompt = h("div", {}, !hasPictures && lastClipButton(path, t("Hear the question")));
+  if (hasPictures) showPhotos(prompt, path);
+  return [prompt, ...showCells(item.cells)];
 }
 
 /** @param {GivenItem} item */
@@ -133,7 +156,7 @@ function withdrawals(collection) {
     const time = formatTime(upload.undo_until - Date.now() / 1000);
     const deadline = h("div", { class: "verdict quiet" }, t("Will be erased for good on {time}", { time }));
     const controls = h("div", { class: "controls" }, deadline, mayUndo() && button(t("Undo"), () => undo([upload])));
-    const cells = upload.items.flatMap((item) => showCells(item.cells));
+    const cells = upload.items.flatMap((item) => showWithdrawn(collection, item));
     return h("li", { class: "text" }, cells, controls);
   };
   const count = uploads.flatMap(({ items }) => items).length;
@@ -146,24 +169,40 @@ function withdrawals(collection) {
   );
 }
 
-function confirmWithdrawal(question, yes, shown = []) {
-  const effects = [
-    t("It is left out of all later training. Older backups, downloads and trained models cannot be recalled."),
-    mayUndo() && t("You can undo this for seven days, unless the organizer erases it sooner."),
-  ];
-  return askVisitor(question, [...shown, ...effects.filter(Boolean).map((text) => h("p", {}, text))], { yes });
+/** Say whether withdrawing some items of these collections can be undone. */
+function describeUndo(collections, items) {
+  const final = collections.flatMap(({ uploads }) => uploads.filter((each) => each.has_no_undo && !each.withdrawal));
+  const keys = new Set(final.flatMap((each) => each.items).map(({ key }) => key));
+  const count = items.filter(({ key }) => keys.has(key)).length;
+  if (!mayUndo() || count === items.length) return t("This is final. You cannot undo it.");
+  const promise = t("You can undo this for seven days, unless the organizer erases it sooner.");
+  if (count === 0) return promise;
+  return `${promise} ${t("For {count} of them it is final, since you have brought them back too often.", { count })}`;
 }
 
-async function withdrawOne(item) {
-  const shown = h("blockquote", {}, showCells(item.cells));
-  if (await confirmWithdrawal(t("Withdraw this?"), t("Yes, withdraw it"), [shown])) await withdraw([item]);
+function confirmWithdrawal(question, yes, undo, shown = []) {
+  const effects = [
+    t("It is left out of all later training. Older backups, downloads and trained models cannot be recalled."),
+    undo,
+  ];
+  return askVisitor(question, [...shown, ...effects.map((text) => h("p", {}, text))], { yes });
+}
+
+async function withdrawOne(collection, item) {
+  const shown = h("blockquote", { class: "picked" }, showCells(item.cells), ownPlayButton(collection, item));
+  if (collection.media.includes("image")) showPhotos(shown, pathOf(collection, item));
+  const undo = describeUndo([collection], [item]);
+  const isConfirmed = await confirmWithdrawal(t("Withdraw this?"), t("Yes, withdraw it"), undo, [shown]);
+  stopPlaying();
+  if (isConfirmed) await withdraw([item]);
 }
 
 /** @param {Collection[]} chosen */
 async function withdrawAll(chosen) {
   const numbers = chosen.map(({ number }) => number);
-  const count = chosen.flatMap(keptItems).length;
-  if (!(await confirmWithdrawal(t("Withdraw all {count} items?", { count }), t("Yes, withdraw them")))) return;
+  const items = chosen.flatMap(keptItems);
+  const [count, undo] = [items.length, describeUndo(chosen, items)];
+  if (!(await confirmWithdrawal(t("Withdraw all {count} items?", { count }), t("Yes, withdraw them"), undo))) return;
   // What is queued would arrive right afterward.
   const queued = unsent.ownedBy().filter((item) => unsent.isSubmitted(item) && numbers.includes(item.campaign.number));
   await unsent.save(queued, { stage: Stage.DRAFT });

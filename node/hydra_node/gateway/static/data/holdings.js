@@ -18,8 +18,9 @@ import { compare, dueKeys, listingKey, loadPending, note, send } from "./withdra
  * @property {boolean} is_final Whether it is scored.
  * @property {string} withdrawal The ID of its withdrawal, or "".
  * @property {number} undo_until
+ * @property {boolean} [has_no_undo] Whether withdrawing its items would be final.
  */
-/** @typedef {{number: number, title: string, media: string[], uploads: Upload[]}} Collection */
+/** @typedef {{number: number, title: string, media: string[], has_media_prompts?: boolean, uploads: Upload[]}} Collection */
 
 const LISTING = listingKey(currentAccount);
 
