@@ -265,6 +265,10 @@ class ArchivePart(msgspec.Struct, frozen=True, omit_defaults=True):
     annotation: str = ""
 
 
+SegmentName = tuple[str, str]
+"""The tier and the ID of a segment in an ELAN file."""
+
+
 class Archived(_Entry, frozen=True, kw_only=True):
     """Parts of a recording that the organizer has added. A later entry with the same `key` adds further ones.
 
@@ -273,7 +277,10 @@ class Archived(_Entry, frozen=True, kw_only=True):
         name: The recording's path within the organizer's folder, with slashes.
         source: An ID of its file, which does not reveal the name.
         seconds: How much of the recording has been read.
-        document: The ELAN file whose empty segments the parts are, if there is one. Only the first entry has it.
+        document: The ELAN file whose empty segments the parts are, if there is one. A later entry has it only if it
+            is a new version.
+        moved: The segments of the earlier entries' parts in that version, by the index of the part. An ID of "" means
+            that the part has none there.
         is_whole: Whether no further part follows.
     """
 
@@ -283,6 +290,7 @@ class Archived(_Entry, frozen=True, kw_only=True):
     seconds: float = 0.0
     parts: tuple[ArchivePart, ...] = ()
     document: str = ""
+    moved: dict[int, SegmentName] = {}
     is_whole: bool = False
 
 

@@ -128,7 +128,7 @@ class TextBook:
                 self.unerased.append(entry)
             case Archived():
                 if earlier := self.recordings.get(entry.key):
-                    entry = replace(entry, parts=earlier.parts + entry.parts, document=earlier.document)
+                    entry = _continued(earlier, entry)
                 self.recordings[entry.key] = entry
             case ArchiveRemoved():
                 self.removed_at[entry.key] = entry.time
@@ -155,6 +155,15 @@ class TextBook:
     def count_by(self, account: str) -> int:
         """Return for how many parts a person has written or accepted a text, or found that there is none."""
         return sum(each.text is not None for each in list(self.by_author.get(account, {}).values()))
+
+
+def _continued(earlier: Archived, entry: Archived) -> Archived:
+    """Return a recording with the parts of a further entry, and with the latest version of its ELAN file."""
+    kept = list(earlier.parts)
+    for index, (tier, annotation) in entry.moved.items():
+        if 0 <= index < len(kept):  # a damaged record may lack an entry
+            kept[index] = replace(kept[index], tier=tier, annotation=annotation)
+    return replace(entry, parts=(*kept, *entry.parts), document=entry.document or earlier.document, moved={})
 
 
 def clean_text(typed: str) -> str:

@@ -5,6 +5,7 @@ they go, and a repeated call goes on where the last has stopped. The functions b
 """
 
 import itertools
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path, PurePosixPath
@@ -34,7 +35,7 @@ from hydra_node.models.speech.recognizers import Drafter
 from hydra_node.system import filesystem
 from hydra_node.system.sandbox.scratch import temporary_folder
 from hydra_node.system.terminal import pluralize
-from hydra_node.transcription import TranscriptFormat, Utterance
+from hydra_node.transcription import TranscriptFormat, Utterance, revising
 from hydra_node.transcription.archive import clock, running_model
 from hydra_node.transcription.elan_filling import ElanForm
 from hydra_node.transcription.pieces import RecordingStream, Sound, SoundWindow, cut
@@ -163,19 +164,34 @@ def _add_recording(
             Archived(key=0, name=clean_text(str(name)), source=identify_recording(source.recording))
         )
     known = collection.state.texts.recordings.get(new.key)
-    if known and (known.is_whole or known.document != (document.text if document else "")):
+    if known and known.document and document:
+        known = _revised(collection, known, document, report)
+    elif known and (known.is_whole or known.document or document):
         report(Note(f"the collection has {known.name} already; to cut it anew, first remove it"))
         return None
     entry = replace(known, document="") if known else replace(new, document=document.text if document else "")
     sound = RecordingStream(source.recording)
-    found = itertools.islice(_cut(sound, document, source.offset), len(known.parts) if known else 0, None)
+    if document:
+        found = _cut_segments(sound, document, source.offset, known)
+    else:
+        pieces = cut(SoundWindow(sound.blocks()), PART_LENGTHS)
+        found = itertools.islice((_part(each.sound, each.offset) for each in pieces), len(entry.parts), None)
+    if entry.is_whole:
+        if (first := next(found, None)) is None:
+            report(Note(f"the collection has each empty segment of {source.name} already"))
+            return None
+        entry, found = replace(entry, is_whole=False), itertools.chain([first], found)
+    # A segment that one version of the file lacks may be back in the next. Its part then has people's texts already.
+    homeless = {part.clip: index for index, part in enumerate(entry.parts) if part.tier and not part.annotation}
     while not entry.is_whole:
         cancellation_check.get()()
         batch = list(itertools.islice(found, _BATCH))
         if sound.error and not sound.seconds:
             return sound.error
         is_whole = len(batch) < _BATCH
-        entry = replace(entry, seconds=sound.seconds, parts=tuple(part for part, _ in batch), is_whole=is_whole)
+        moved = {homeless[part.clip]: (part.tier, part.annotation) for part, _ in batch if part.clip in homeless}
+        added = tuple(part for part, _ in batch if part.clip not in homeless)
+        entry = replace(entry, seconds=max(entry.seconds, sound.seconds), parts=added, moved=moved, is_whole=is_whole)
         parts.add_parts(collection, [entry], {part.clip: content for part, content in batch})
         entry = replace(entry, document="")
         report(Busy(f"{stage}: {clock(sound.seconds)}"))
@@ -184,25 +200,41 @@ def _add_recording(
     return None
 
 
+def _revised(collection: Collection, known: Archived, document: ElanForm, report: Listener) -> Archived:
+    """Store the `document` of a recording if it is a new version, and return the recording."""
+    if document.text == known.document:
+        return known
+    moved = revising.relocate(known, document)
+    if lost := sum(bool(known.parts[index].annotation) and not name for index, (_, name) in moved.items()):
+        what = f"the ELAN file of {known.name} no longer has an empty segment for {pluralize(lost, 'part')}"
+        report(Notice(f"warning: {what}; their texts stay in the collection, but are not written into that file"))
+    parts.add_parts(collection, [replace(known, parts=(), document=document.text, moved=moved)], {})
+    return collection.state.texts.recordings.get(known.key, known)
+
+
 def _identity(recording: Archived) -> tuple[str, str]:
     """Return what a recording has in common with itself, from whichever folder it is added."""
     return recording.source, PurePosixPath(recording.name).name
 
 
-def _cut(sound: RecordingStream, document: ElanForm | None, offset: float) -> Iterator[tuple[ArchivePart, bytes]]:
-    """Yield the parts of a whole recording, or of the empty segments in its ELAN file, each with its file's content."""
-    if document is None:
-        yield from (_part(each.sound, each.offset) for each in cut(SoundWindow(sound.blocks()), PART_LENGTHS))
-        return
+def _cut_segments(
+    sound: RecordingStream, document: ElanForm, offset: float, known: Archived | None
+) -> Iterator[tuple[ArchivePart, bytes]]:
+    """Yield those parts of an ELAN file's empty segments that are not `known`, each with its file's content."""
+    stored = Counter((part.tier, part.annotation) for part in (known.parts if known else ()))
+    # An interruption may have come between the parts of one long segment.
+    last = known.parts[-1] if known and known.parts and not known.is_whole else None
+    finished = stored.keys() - ({(last.tier, last.annotation)} if last else set())
     for tier, gaps in document.gaps.items():
         window = SoundWindow(sound.blocks())  # the segments of different tiers may overlap
-        for gap in gaps:
+        for gap in (each for each in gaps if (tier, each.name) not in finished):
             start, end = max(0, gap.start + offset), gap.end + offset
             if end - start > audio.MAX_SECONDS - 1:
                 pieces = [(each.sound, each.offset) for each in cut(window, PART_LENGTHS, start, end)]
             else:
                 pieces = [(window.read(round(start * RATE), max(round(start * RATE), round(end * RATE))), start)]
-            for part, content in (_part(*each) for each in pieces if len(each[0]) >= _SHORTEST_SAMPLES):
+            usable = [each for each in pieces if len(each[0]) >= _SHORTEST_SAMPLES]
+            for part, content in itertools.starmap(_part, usable[stored[tier, gap.name] :]):
                 yield replace(part, speaker=document.speaker_of(tier), tier=tier, annotation=gap.name), content
 
 
@@ -297,9 +329,11 @@ def draft_parts(collection: Collection, model: Callable[[], Path], name: str, th
 
         size = max(_BATCH, 4 * threads)
         for start in range(0, len(clips), size):
-            report(Busy(f"drafting part {start + 1:,} of {len(clips):,}"))
-            drafts = []
-            for found in pool.map(draft, clips[start : start + size]):
+            batch, drafts = clips[start : start + size], []
+            results = pool.map(draft, batch)
+            for number in range(start + 1, start + len(batch) + 1):
+                report(Busy(f"drafting part {number:,} of {len(clips):,}"))
+                found = next(results)
                 cancellation_check.get()()
                 drafts += [found] if found else []
             parts.add_drafts(collection, drafts)

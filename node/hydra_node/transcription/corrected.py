@@ -6,7 +6,7 @@ own. Subtitles and plain text have only what a person has checked.
 
 import re
 from collections import defaultdict
-from itertools import pairwise
+from itertools import groupby, pairwise
 from pathlib import Path, PurePosixPath
 
 from hydra_node.collection import parts
@@ -20,6 +20,7 @@ from hydra_node.transcription import TranscriptFormat, Utterance, formats
 from hydra_node.transcription.elan_filling import ElanForm, media_link
 
 WRITTEN_TIER = "transcript"
+UNCHECKED_MARK = "[…]"
 _TIERS = {TextState.WRITTEN: WRITTEN_TIER, TextState.ACCEPTED: drafts.ACCEPTED_TIER}
 
 
@@ -90,14 +91,23 @@ def _render(recording: Archived, texts: TextBook, form: TranscriptFormat) -> byt
 
 
 def _filled(recording: Archived, texts: TextBook) -> bytes:
-    """Return the organizer's own ELAN file with a text in each empty segment that people have checked entirely."""
+    """Return the organizer's own ELAN file with what people have checked of each empty segment.
+
+    A segment with an unchecked stretch counts as a draft, so that no job takes its text for all that is said.
+    """
     by_gap = defaultdict[tuple[str, str], list[Transcript]](list)
     for part in recording.parts:
-        by_gap[part.tier, part.annotation].append(texts.of(part.clip))
+        if part.annotation:
+            by_gap[part.tier, part.annotation].append(texts.of(part.clip))
     states = {gap: {each.state for each in found} - {TextState.UNUSABLE} for gap, found in by_gap.items()}
-    checked = {
-        gap: " ".join(each.text for each in by_gap[gap] if each.text) for gap in by_gap if states[gap] <= {*_TIERS}
-    }
+    checked = {gap: _joined(found) for gap, found in by_gap.items() if states[gap] & {*_TIERS}}
     written = {gap for gap in by_gap if states[gap] == {TextState.WRITTEN}}
-    tiers = list(dict.fromkeys(tier for tier, _ in by_gap))
+    tiers = list(dict.fromkeys(part.tier for part in recording.parts))
     return ElanForm(recording.document, tiers).filled(checked, None, written, label=drafts.ACCEPTED_TIER)
+
+
+def _joined(transcripts: list[Transcript]) -> str:
+    """Return the texts of a segment's parts, with one mark for each stretch that nobody has checked."""
+    spoken = (each for each in transcripts if each.state is not TextState.UNUSABLE)
+    runs = groupby(spoken, lambda each: each.state in _TIERS)
+    return " ".join(" ".join(each.text for each in run) if is_checked else UNCHECKED_MARK for is_checked, run in runs)

@@ -4,11 +4,12 @@ import mimetypes
 import os
 from collections import defaultdict
 from collections.abc import Container, Iterator, Mapping, Sequence
+from itertools import combinations
 from pathlib import Path
 from typing import NamedTuple
 from xml.etree.ElementTree import Element, SubElement
 
-from hydra_node.datasets.annotations import drafts, elan, tiers
+from hydra_node.datasets.annotations import Segment, Tier, drafts, elan, tiers
 from hydra_node.datasets.annotations.tiers import TierRole
 from hydra_node.transcription.formats import add_annotation, to_xml
 
@@ -29,6 +30,8 @@ class Gap(NamedTuple):
 class ElanForm:
     """The `text` of an .eaf file, whose empty segments are to be filled. Raises ValueError if it is malformed.
 
+    That is an `UnclearTiersError` if none are `wanted`, and the same speech would be written into two tiers.
+
     Args:
         text: The file's content.
         wanted: The names of the tiers to fill. By default, they are those that seem to be meant for the transcript.
@@ -48,6 +51,19 @@ class ElanForm:
         chosen = self._choose(wanted)
         self.gaps = {name: found for name in chosen if (found := sorted(self._find_gaps(name)))}
         self.text_count = sum(len(tiers.spoken(each)) for each in self.annotations.tiers if each.name in chosen)
+        if not wanted:
+            self._refuse_rivals([each for each in self.annotations.tiers if each.name in chosen])
+
+    def _refuse_rivals(self, chosen: Sequence[Tier]) -> None:
+        """Speakers take turns, whereas a transcript and its translation run side by side, with or without texts."""
+        completed = []
+        for tier in chosen:
+            speaker = self.speaker_of(tier.name)
+            awaited = (Segment(gap.start, gap.end, "words", speaker) for gap in self.gaps.get(tier.name, ()))
+            completed.append(tier._replace(segments=sorted([*tiers.spoken(tier), *awaited])))
+        pairs = (pair for pair in combinations(completed, 2) if any(each.name in self.gaps for each in pair))
+        if rivals := [each.name for pair in pairs if tiers.are_rivals(*pair) for each in pair]:
+            raise tiers.UnclearTiersError(rivals)
 
     def _choose(self, wanted: Sequence[str]) -> list[str]:
         if wanted:

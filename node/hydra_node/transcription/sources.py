@@ -9,6 +9,8 @@ from typing import NamedTuple
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.annotations import elan
+from hydra_node.datasets.annotations.tiers import UnclearTiersError
+from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.file_lookup import NameIndex
@@ -52,7 +54,14 @@ def read_form(file: Path, tiers: Sequence[str]) -> ElanForm:
     """Read an .eaf file in order to fill some `tiers`, or else its transcript. Raises InvalidDataError."""
     with explain_read_errors(file.name):
         text = annotation_files.read_text(File(file, file.name, SourceContext(print, ReadOptions(), lambda _: "")))
-        return ElanForm(text, tiers)
+        try:
+            return ElanForm(text, tiers)
+        except UnclearTiersError as error:
+            raise InvalidDataError(
+                f"{file.name}: cannot tell which tier is the transcript, and not a translation "
+                f"({abbreviate(error.names)})",
+                remedy="pass --tier with the name of the tier for what is said; name several if each speaker has one",
+            ) from None
 
 
 def find_sources(

@@ -3,6 +3,7 @@
 import csv
 import os
 import shutil
+from unittest.mock import Mock
 
 import pympi
 import pysubs2
@@ -15,6 +16,7 @@ from hydra_node.collection.texts import TextState
 from hydra_node.dashboard.actions import CreateCampaign
 from hydra_node.dashboard.transcripts.actions import AddRecordings
 from hydra_node.datasets import importing, sharded
+from hydra_node.datasets.annotations import elan
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.splitting import split_dataset
 from hydra_node.evaluation.holdout import Holdout, HoldoutRows, open_holdout
@@ -258,3 +260,79 @@ def test_a_listeners_correction_reaches_a_dataset_of_sentences_unless_it_is_disp
     results = {text: row["review_result"] for text, row in pull(client, tmp_path / "data").items()}
     assert results == {"kept": "unscored", "right": "corrected"}
     assert [each.transcript.state for each in client.collection(1).parts()] == [TextState.WRITTEN, TextState.DISPUTED]
+
+
+def segmented(folder, **tiers):
+    """Write the ELAN file of the story, given the start, the end and the text of each tier's segments."""
+    document = eaf(*({"name": name, "texts": texts} for name, texts in tiers.items()), media=["story.wav"])
+    (folder / "in/day 1/story.eaf").write_text(document, encoding="utf-8")
+    return folder / "in"
+
+
+def empty(*starts):
+    return [(start, start + 1.7, "") for start in starts]
+
+
+def saved_texts(collection, out):
+    [file] = collection.save_transcripts(out)
+    tiers = elan.parse(file.read_text(encoding="utf-8")).tiers
+    return {tier.name: [each.text for each in tier.segments] for tier in tiers}
+
+
+@pytest.mark.parametrize("other", [empty(1), [(1, 2.7, "mbote")]], ids=["empty", "filled"])
+def test_a_transcript_is_not_written_into_two_tiers(client, tmp_path, other):
+    collection, folder = client.collection(1), segmented(tmp_path, Mboshi=empty(1), Lingala=other)
+    with pytest.raises(HydraError, match=r"cannot tell which tier.*Mboshi.*Lingala.*tier"):
+        collection.add_recordings(folder)
+    assert collection.add_recordings(folder, tiers=["Mboshi"]) == 1
+    collection.settle(collection.parts()[0].clip, "wa")
+    assert saved_texts(collection, tmp_path / "out") == {"Mboshi": ["wa"], "Lingala": [other[0][2]]}
+
+
+def test_speakers_who_take_turns_are_all_filled(client, tmp_path):
+    assert client.collection(1).add_recordings(segmented(tmp_path, Ada=empty(1, 25), Bola=empty(13))) == 3
+
+
+def test_the_checked_parts_of_a_long_segment_come_back_around_a_mark(client, tmp_path):
+    collection = client.collection(1)
+    assert collection.add_recordings(segmented(tmp_path, tx=[(0, 54, "")])) == 5
+    for index in (0, 3, 4):
+        collection.settle(collection.parts()[index].clip, f"text {index}")
+    [file] = collection.save_transcripts(tmp_path / "partly")
+    assert "<ANNOTATION_VALUE>text 0 […] text 3 text 4<" in file.read_text(encoding="utf-8")
+    assert elan.parse(file.read_text(encoding="utf-8")).tiers[0].unchecked == 1  # so no job trains on it
+    collection.settle(collection.parts()[1].clip, "text 1")
+    collection.settle(collection.parts()[2].clip, "")
+    assert saved_texts(collection, tmp_path / "wholly") == {"tx": ["text 0 text 1 text 3 text 4"]}
+
+
+def test_a_later_elan_file_adds_its_new_segments_and_keeps_the_texts(client, tmp_path, events):
+    collection = client.collection(1)
+    collection.add_recordings(segmented(tmp_path, tx=empty(13, 25, 37)))
+    for part in collection.parts():
+        collection.settle(part.clip, f"at {part.start:.0f}")
+    # Each annotation gets another ID, one boundary moves, and the tier is renamed.
+    later = segmented(tmp_path, transcript=[*empty(1), (13.1, 14.7, ""), (25, 26.7, "my own"), *empty(37)])
+    assert [collection.add_recordings(later) for _ in range(2)] == [1, 0]
+    assert any("no longer has an empty segment for 1 part" in str(each) for each in events)
+    collection.settle(collection.parts()[-1].clip, "new")
+    assert saved_texts(collection, tmp_path / "second") == {"transcript": ["new", "at 13", "my own", "at 37"]}
+
+    assert collection.add_recordings(segmented(tmp_path, transcript=empty(1, 13, 25, 37))) == 0
+    assert saved_texts(collection, tmp_path / "third") == {"transcript": ["new", "at 13", "at 25", "at 37"]}
+
+
+def test_an_interrupted_addition_goes_on_within_a_long_segment(client, tmp_path, monkeypatch):
+    collection, folder = client.collection(1), segmented(tmp_path, tx=[(0, 54, "")])
+    monkeypatch.setattr(collecting, "_BATCH", 2)
+    with monkeypatch.context() as failing:
+        failing.setattr(collecting, "clock", Mock(side_effect=HydraError("interrupted")))
+        with pytest.raises(HydraError, match="interrupted"):
+            collection.add_recordings(folder)
+    assert (len(collection.parts()), collection.add_recordings(folder)) == (2, 3)
+
+
+def test_drafting_reports_each_part(corrected, events):
+    assert [str(each) for each in events if "drafting part" in str(each)] == [
+        f"drafting part {number} of 5" for number in range(1, 6)
+    ]

@@ -176,7 +176,7 @@ def choose(tiers: Sequence[Tier]) -> list[Tier]:
     # Projects give a type such as "text" to any tier, so a type alone does not outweigh a tier beside it.
     typed = [tier for tier in transcripts if role_of_name(tier.name) is TierRole.UNKNOWN]
     pairs = [*combinations(chosen, 2), *product(unknown, typed)]
-    if rivals := [tier.name for pair in pairs if run_together(*pair) and not _are_lanes(*pair) for tier in pair]:
+    if rivals := [tier.name for pair in pairs if are_rivals(*pair) for tier in pair]:
         raise UnclearTiersError(rivals)
     return chosen
 
@@ -215,6 +215,11 @@ def run_together(first: Tier, second: Tier) -> bool:
     are_two_people = _has_own_speaker(first) and _has_own_speaker(second) and ours[0].speaker != theirs[0].speaker
     shorter = min(sum(each.end - each.start for each in segments) for segments in (ours, theirs))
     return (same if are_two_people else shared) > shorter / 2
+
+
+def are_rivals(first: Tier, second: Tier) -> bool:
+    """Return whether only one of two tiers can be the transcript, because both describe the same speech."""
+    return run_together(first, second) and not _are_lanes(first, second)
 
 
 def _is_copy(tier: Tier, original: Tier) -> bool:
