@@ -16,7 +16,7 @@ from hydra_node.chain.bindings.events import JobEnded
 from hydra_node.chain.contracts.lifecycle import end_reason, opening_event, phase_of
 from hydra_node.client.volunteer import VolunteerStatus
 from hydra_node.collection.folder import Collection
-from hydra_node.daemon.activity import TrainerState, earnings_of
+from hydra_node.daemon.activity import Earning, TrainerState, earnings_of
 from hydra_node.dashboard import training
 from hydra_node.dashboard.actions import PageAction
 from hydra_node.dashboard.collections import (
@@ -129,9 +129,38 @@ def describe_machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]
         "trainers": [{name: getattr(each, name) for name in _TRAINER_FIELDS} for each in status.trainers],
         "paid_wei": str(for_data + sum(each.paid_wei for each in earnings)),
         "data_wei": str(for_data),
-        "balance_wei": str(0 if view.is_hosted else sum(map(view.balance_of, view.wallets))),
+        "wallets": [] if view.is_hosted else [_wallet(view, address, earnings) for address in view.wallets],
         "pending_wei": str(sum(each.pending_wei for each in earnings)),
         "job_count": len(earnings),
+    }
+
+
+def _wallet(view: ChainView, address: str, earnings: Sequence[Earning]) -> dict[str, Any]:
+    """Return what a local wallet holds, and the latest jobs and campaigns in which it has a part, newest first."""
+    name, projection = view.wallets[address], view.projection
+    trained = {each.job: each for each in earnings if each.wallet == name}
+    members = {
+        "sponsor": {number for number, job in projection.jobs.items() if job.sponsor == address},
+        "trainer": set(trained),
+        "contributor": {each.job_id for each in projection.submissions.values() if each.contributor == address},
+    }
+    numbers = sorted(set[int]().union(*members.values()), reverse=True)
+    jobs = [
+        _status(view, number)
+        | {
+            "roles": [role for role, found in members.items() if number in found],
+            "paid_wei": str(projection.claimed.get((number, address), 0)),
+            "pending_wei": str(trained[number].pending_wei if number in trained else 0),
+        }
+        for number in numbers[:MAX_JOBS]
+    ]
+    return {
+        "name": name,
+        "account": address,
+        "balance_wei": str(view.balance_of(address)),
+        "stake_wei": str(view.stake_of(address)),
+        "jobs": jobs,
+        "earlier_jobs": len(numbers) - len(jobs),
     }
 
 

@@ -48,13 +48,16 @@ def describe_summary(view: ChainView, number: int) -> dict[str, Any]:
     """Return the JSON of a training job's row in the overview: its title, progress, cost and validation score."""
     spec = _spec(view, number)
     head = certified_head_of(view.history, number)
+    opening_fee = opening_event(view.history, number).opening_fee
     is_waiting = view.is_hosted and phase_of(view.projection, view.now, number).label == WAITING_FOR_TRAINERS
     return {
         "waits_for": describe_wait(spec, view.computers()) if spec and is_waiting else "",
         "title": spec and job_title(spec),
         "description": spec and describe_model(spec),
         "progress": _progress(view, number, head),
-        "spent_wei": str(_spent(view, number, spec, head)),
+        "spent_wei": str(opening_fee + _spent(view, number, spec, head)),
+        "budget_wei": str(opening_fee + view.projection.jobs[number].reward),
+        "opening_fee_wei": str(opening_fee),
         "validation": _validation(view.run_of(number).curve()),
     }
 
@@ -135,7 +138,7 @@ def describe_details(view: ChainView, number: int) -> dict[str, Any]:
 
 
 def _spent(view: ChainView, number: int, spec: TrainingSpec | None, head: CertifiedHead) -> int:
-    """Return a job's pay and fees in wei. Until it ends, this is an estimate, in which each step has a full batch."""
+    """Return the wei used of a job's reward. Until it ends, this is an estimate that gives each step a full batch."""
     job = view.projection.jobs[number]
     if job.ended_at:
         return job.reward - view.history.find(events.JobEnded, job_id=number)[0].refund

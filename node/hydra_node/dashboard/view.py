@@ -13,6 +13,7 @@ from cachetools.func import ttl_cache
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, projection_of
+from hydra_node.chain.enums import Role
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import greeting
@@ -42,6 +43,7 @@ class ChainView:
         load: A `DocumentCache.load`, which returns a document from IPFS without waiting for it.
         wallets: The names of the local wallets, by address.
         balance_of: Returns the tokens that an address holds, in wei. Blocking.
+        stake_of: Returns the tokens that an address has staked, in all roles together, in wei. Blocking.
         names: The names of a hosted network's people and members, by address. Only its owner learns them.
         computers: Asks a hosted network for the computers and tabs that could train. Blocking.
         reviews: The campaigns' items that this machine has fetched, and the decisions about them.
@@ -61,6 +63,7 @@ class ChainView:
     load: Callable[..., CachedDocument[Any]]
     wallets: Mapping[str, str]
     balance_of: Callable[[str], int]
+    stake_of: Callable[[str], int]
     names: Mapping[str, str]
     computers: Callable[[], list[Computer]]
     reviews: ReviewLedger
@@ -98,10 +101,14 @@ class ChainWatcher:
         self._wallets = wallets
         self._run_of = lru_cache(_CACHE_ENTRIES)(partial(RunFolder.of_job, home, client))  # it asks the chain
         self._balance_of = ttl_cache(ttl=_BALANCE_SECONDS)(client.token.balance_of)
+        self._stake_of = ttl_cache(ttl=_BALANCE_SECONDS)(self._read_stake)
         self._lock = threading.Lock()
         # Unavailable documents of other jobs must not delay the job that is being viewed.
         self._listed = DocumentCache(ipfs, _CACHE_ENTRIES)
         self._viewed = DocumentCache(ipfs)
+
+    def _read_stake(self, address: str) -> int:
+        return sum(self._client.stakes.stake_of(role, address) for role in Role)
 
     def close(self) -> None:
         """Stop fetching documents."""
@@ -137,6 +144,7 @@ class ChainWatcher:
                 load=self._listed.load if overview else self._viewed.load,
                 wallets=self._wallets(),
                 balance_of=self._balance_of,
+                stake_of=self._stake_of,
                 names=self.names(),
                 computers=partial(fetch_computers, client.rpc),
                 reviews=reviews,

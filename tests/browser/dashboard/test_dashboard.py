@@ -1,5 +1,6 @@
 """Browser tests: a scored campaign's page, and accessibility."""
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -88,6 +89,14 @@ def test_see_a_scored_campaign(scene: Scene) -> None:
         page.set_viewport_size({"width": width, "height": 800})
         page.screenshot(path=SCREENSHOTS / f"campaign-{width}.png", full_page=True)
         assert accessibility_issues(page) == []
+
+
+def test_a_wallet_has_its_balance_stake_and_jobs(scene: Scene) -> None:
+    page = scene.open()
+    page.get_by_role("link", name="This computer").click()
+    sponsor = page.locator("#machine-details section", has=page.get_by_role("heading", name="Wallet sponsor"))
+    expect(sponsor.locator("tbody tr")).to_contain_text([f"Campaign {scene.campaign}sponsor"])
+    expect(sponsor).to_contain_text(re.compile(r"Balance[1-9].*Stake0"))
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])

@@ -98,7 +98,7 @@ def test_a_titled_job_without_accuracy() -> None:
         assert (page["progress"]["certified"], page["progress"]["steps"]) == (4, 8)
         best = page["validation"]
         assert (best["metric"], best["value"], best["step"], best["baseline"]["value"]) == ("rmse", 5, 2, 6)
-        assert page["spent_wei"] == str(4 * 10 + 7)
+        assert (page["spent_wei"], page["budget_wei"]) == (str(4 * 10 + 7 + 5), str(500 * 10**18 + 5))
     assert pages.job_page(seen, 1)["curves"] == {
         "loss": [(4, 0.5)],
         "validation_loss": [(0, 0.75), (2, 0.25)],

@@ -52,7 +52,7 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
         claimed={(1, ADA): 10 * HYDRA},
     )
     terms = JobTerms(b"", "", 500 * HYDRA, 25 * HYDRA, 199, 60)
-    opened = make_event(JobOpened, job_id=1, kind=Kind.CAMPAIGN, sponsor=BOB, terms=terms)
+    opened = make_event(JobOpened, job_id=1, kind=Kind.CAMPAIGN, sponsor=BOB, terms=terms, opening_fee=5)
     committed = make_event(Committed, job_id=1, submission_id=7, item_count=40, fee=0, invitation=ADA)
     history = (opened, make_event(JobUpdated, job_id=1, job=job()), make_event(CampaignOpened, job_id=1, terms=TERMS))
     values: dict[str, Any] = {
@@ -65,6 +65,7 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
         "load": lambda *_: CachedDocument(),
         "wallets": {ADA: "ada"},
         "balance_of": lambda _: 7 * HYDRA,
+        "stake_of": lambda _: 3 * HYDRA,
         "names": {},
         "computers": list,
         "kept_models": list,
@@ -135,4 +136,13 @@ def test_earnings_include_the_pay_for_data() -> None:
     commit = make_event(Committed, job_id=1, submission_id=8, contributor=ADA, item_count=40, fee=0, invitation=ADA)
     view = snapshot(commit, make_event(Claimed, job_id=1, account=ADA, amount=10 * HYDRA))
     page = pages.describe_machine(view, MagicMock(trainers=[]))
-    assert [int(page[name]) // HYDRA for name in ("paid_wei", "data_wei", "balance_wei")] == [10, 10, 7]
+    assert [int(page[name]) // HYDRA for name in ("paid_wei", "data_wei")] == [10, 10]
+
+
+def test_each_wallet_has_its_own_balance_stake_and_jobs() -> None:
+    view = snapshot(wallets={ADA: "ada", BOB: "bob"}, balance_of={ADA: 7, BOB: 8}.get, stake_of={ADA: 3, BOB: 0}.get)
+    wallets = pages.describe_machine(view, MagicMock(trainers=[]))["wallets"]
+    held = [(each["name"], each["balance_wei"], each["stake_wei"]) for each in wallets]
+    assert held == [("ada", "7", "3"), ("bob", "8", "0")]
+    jobs = [[(job["number"], job["roles"], int(job["paid_wei"])) for job in each["jobs"]] for each in wallets]
+    assert jobs == [[(1, ["contributor"], 10 * HYDRA)], [(1, ["sponsor"], 0)]]

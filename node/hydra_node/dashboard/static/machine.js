@@ -1,8 +1,8 @@
 // The page for this machine: what its trainers are doing or why not, and what they have earned.
 
 import { command } from "./api.js";
-import { buttonBar, facts, h, hint, panel, paragraph, show, tile, tileList, update } from "./dom.js";
-import { amount, capitalized, count, isHosted, when } from "./format.js";
+import { buttonBar, facts, h, hint, panel, paragraph, show, table, tile, tileList, update } from "./dom.js";
+import { account, amount, capitalized, count, isHosted, named, phase, when } from "./format.js";
 import { volunteerButton } from "./people.js";
 import { button } from "./tasks.js";
 
@@ -30,10 +30,26 @@ function state(trainer) {
 function totals(page) {
   return tileList(
     tile("Earned", amount(page.paid_wei), ["of which ", amount(page.data_wei), " for data"]),
-    tile("Balance", amount(page.balance_wei), "in this computer's wallets"),
     tile("Pending", amount(page.pending_wei), "until validators confirm it"),
     tile("Jobs", count(page.job_count), "joined so far"),
     tile("Starts at login", page.starts_at_login ? "Yes" : "No"),
+  );
+}
+
+function wallet({ name, account: address, balance_wei: balance, stake_wei: stake, jobs, earlier_jobs: earlier }) {
+  const link = (job) => h("a", { id: `wallet-${address}-${job.number}`, href: `#job/${job.number}` }, named(job));
+  const columns = [
+    ["Job", link],
+    ["As", (job) => job.roles.join(", ")],
+    ["Status", phase],
+    ["Earned", (job) => amount(job.paid_wei), "number"],
+    ["Pending", (job) => amount(job.pending_wei), "number"],
+  ];
+  return panel(
+    ["Wallet ", account(name, address)],
+    tileList(tile("Balance", amount(balance), "free to spend"), tile("Stake", amount(stake), "besides the balance")),
+    jobs.length > 0 ? table(`Jobs of ${name}`, columns, jobs) : hint("It has not taken part in any job."),
+    earlier > 0 && hint(`There are ${count(earlier)} earlier ones.`),
   );
 }
 
@@ -59,6 +75,7 @@ export function machine({ page, tasks }) {
   );
   update("machine-details", page, () => [
     !isHosted() && totals(page),
+    page.wallets.map(wallet),
     page.trainers.filter((trainer) => trainer.limits).map(details),
   ]);
 }

@@ -39,7 +39,7 @@ export function jobList(jobs) {
     ["Status", status],
     ["Progress", (job) => progress(job.progress.certified, job.progress.steps, "steps")],
     ["Validation", validation, "number"],
-    !isHosted() && ["Spend", (job) => [amount(job.spent_wei), note("of ", amount(job.reward_wei))], "number"],
+    !isHosted() && ["Spend", (job) => [amount(job.spent_wei), note("of ", amount(job.budget_wei))], "number"],
   ];
   return h("div", { class: "panel listing" }, table("Training jobs", columns, jobs));
 }

@@ -57,7 +57,7 @@ function timeTile({ progress, ended, is_canceled: isCanceled, ended_at: endedAt,
  */
 export function tiles(page) {
   const { steps, certified } = page.progress;
-  const budget = ["of ", amount(page.reward_wei), ", with fees"];
+  const budget = ["of ", amount(page.budget_wei), ", with fees such as ", amount(page.opening_fee_wei), " for opening"];
   const done = `${Math.floor((100 * certified) / steps)}%`;
   return [
     !page.assessment?.outcome && metricTile(page), // the result has the same score, with a more careful interval

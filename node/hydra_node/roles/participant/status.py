@@ -23,7 +23,7 @@ from hydra_node.events import Listener, Note
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.protocol import settlements
-from hydra_node.protocol.campaigns.budget_queue import free_items, wanted_items
+from hydra_node.protocol.campaigns.budget_queue import free_items, intake_of, wanted_items
 from hydra_node.protocol.campaigns.coverage import Coverage, GroupCounts, campaign_coverage
 from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitations
@@ -51,6 +51,7 @@ class EscrowStatus:
         state: "forming" (until validators have accepted), "active", "settled" or "refunded".
         phase: What is happening, as a text for people.
         deposited_wei: The reward that the sponsor has put into escrow, including `validator_fee_wei`.
+        opening_fee_wei: What the sponsor has paid for opening, besides the reward. It is never refunded.
         paid_wei: What workers and validators have been awarded so far.
         paid_to_validators_wei: The validators' part of `paid_wei`.
         window_seconds: The voting window, which is the time allowed for each phase of the validators' vote.
@@ -66,6 +67,7 @@ class EscrowStatus:
     phase: str
     sponsor: str
     deposited_wei: int
+    opening_fee_wei: int
     validator_fee_wei: int
     paid_wei: int
     paid_to_validators_wei: int
@@ -92,6 +94,7 @@ def escrow_fields(client: ChainClient, number: int) -> dict[str, Any]:
         "phase": str(current_phase(client, number)),
         "sponsor": job.sponsor,
         "deposited_wei": job.reward,
+        "opening_fee_wei": opening_event(client.history, number).opening_fee,
         "validator_fee_wei": job.validator_fee,
         "paid_wei": ledger.total + ledger.fee_spent,
         "paid_to_validators_wei": ledger.fee_spent,
@@ -219,7 +222,7 @@ class CampaignStatus(EscrowStatus):
         submissions: How many submissions have been announced on chain, out of at most `max_submissions`.
         revealed: How many of those have also disclosed their data.
         items_wanted: How many ordinary items the reward pays for.
-        items_submitted: The items in the announced submissions, out of at most `max_total_items`.
+        items_submitted: The items in the announced submissions, without those that have expired or been withdrawn.
         items_free: For how many further items the reward suffices, from uninvited contributors or new invitations.
         invitations: The invitations that are not revoked.
         policy: What the campaign asks for, or None if no peer provides that.
@@ -269,7 +272,7 @@ def campaign_status(session: Session, number: int) -> CampaignStatus:
         submissions=taken.submissions,
         revealed=len(client.history.find(Revealed, job_id=number)),
         items_wanted=wanted_items(client.history, number),
-        items_submitted=taken.item_count,
+        items_submitted=intake_of(client.history, number).live_items,
         items_free=free_items(client.history, number),
         max_total_items=terms.max_total_items,
         invited_only=terms.invited_only,
