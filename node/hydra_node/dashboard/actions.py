@@ -5,7 +5,6 @@ was switched off meanwhile, so every `run` must be safe to repeat.
 """
 
 import contextlib
-import csv
 import dataclasses
 import filecmp
 import io
@@ -25,6 +24,7 @@ from filelock import FileLock
 from hydra_node.client.client import Client
 from hydra_node.client.transcribing import request_for, transcribe
 from hydra_node.collection.parts import RecordingRemovedError
+from hydra_node.dashboard.answers import describe_rows, shorten_table
 from hydra_node.dashboard.collections import own_collections
 from hydra_node.dashboard.copies import selection_digest, withdrawal_mark
 from hydra_node.dashboard.view import ChainView
@@ -483,7 +483,8 @@ class Predict(_OnOneJob, tag="predict"):
         # The script runs within this process, because every user of the computer can read a child's arguments.
         # Any script but one for texts takes paths, and its errors quote the file. Such a script gets only the upload,
         # or a request could read any file on this computer, such as the host's key.
-        arguments = self.texts if "TEXT" in script_placeholders(script.parent) else [uploaded(folder, "input")]
+        inputs = script_placeholders(script.parent)
+        arguments = self.texts if "TEXT" in inputs else [uploaded(folder, "input")]
         sys.argv = [str(script), *arguments]
         os.environ["HF_HUB_OFFLINE"] = "1"  # the model's config could otherwise make transformers download code
         try:
@@ -491,13 +492,17 @@ class Predict(_OnOneJob, tag="predict"):
                 runpy.run_path(str(script))
         except SystemExit as refusal:
             raise HydraError(str(refusal.code).removeprefix("error: ")) from None
-        return {"answer": _shorten_table(answer.getvalue().strip())}
+        printed = answer.getvalue().strip()
+        if inputs == ["ROWS.csv"]:
+            return describe_rows(printed, folder / DRAFT / f"hydra-answers-{self.number}.csv")
+        return {"answer": shorten_table(printed)}
 
 
 class DraftTranscripts(_OnOneJob, tag="drafts"):
     """The dashboard's action that transcribes the uploaded recordings `data` with a job's model, into a zip file."""
 
     format: TranscriptFormat = TranscriptFormat.EAF
+    tier: str = ""
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
         uploads = sorted((folder / FILES / "data").glob("*"))
@@ -508,7 +513,8 @@ class DraftTranscripts(_OnOneJob, tag="drafts"):
         for other in set(folder.glob("work-*")) - {work}:
             filesystem.remove(other)
         self._copy_model(folder, filesystem.private_directory(work) / "model")
-        request = dataclasses.replace(request_for(uploads, work / "drafts", self.format, (), None), is_download=True)
+        tiers = _Columns(tier=self.tier).to_options().tier
+        request = dataclasses.replace(request_for(uploads, work / "drafts", self.format, tiers, None), is_download=True)
         try:
             with enclosed_uploads(folder):
                 transcribe(client.session, request, work / "model")
@@ -531,14 +537,6 @@ class DraftTranscripts(_OnOneJob, tag="drafts"):
             if not target.exists():
                 with atomic_create(target) as temporary:
                     shutil.copytree(script.parent, temporary)
-
-
-def _shorten_table(answer: str) -> str:
-    """Return one line such as "Oak (92%)" for each row, if the `answer` is a table of probabilities as CSV."""
-    if not answer.startswith(("label,p(", 'label,"p(')):
-        return answer
-    _, *rows = csv.reader(io.StringIO(answer))
-    return "\n".join(f"{label} ({max(map(float, chances)):.0%})" for label, *chances in rows)
 
 
 def pack_download(client: Client, file: Path) -> None:

@@ -1,7 +1,6 @@
 """The dashboard's routes with which a host's owner searches a collection's sentences, and changes one."""
 
 import asyncio
-import unicodedata
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any, Literal
@@ -11,6 +10,7 @@ from aiohttp import web
 
 from hydra_node.client.client import Client
 from hydra_node.client.collections import HostedCollection
+from hydra_node.dashboard.searching import matcher, searchable
 from hydra_node.roles.sponsor.campaigns.editing import Sentence
 from hydra_node.web.server import json_response, parse_query, read_json
 
@@ -74,9 +74,9 @@ def _page(sentences: Sequence[Sentence], selection: _Selection) -> dict[str, Any
 
     Their indices are shuffled, and a correction gets a new one, whereas its text stays near the old.
     """
-    words = _searchable(selection.search).split()
-    keyed = ((_searchable(each.text), each.index, each) for each in sentences if each.is_retired == selection.retired)
-    matches = sorted(each for each in keyed if all(word in each[0] for word in words))
+    is_found = matcher(selection.search)
+    keyed = ((searchable(each.text), each.index, each) for each in sentences if each.is_retired == selection.retired)
+    matches = sorted(each for each in keyed if is_found(each[0]))
     start = min(selection.start, max(0, len(matches) - 1) // PAGE_SENTENCES * PAGE_SENTENCES)
     retired = sum(each.is_retired for each in sentences)
     return {
@@ -87,8 +87,3 @@ def _page(sentences: Sequence[Sentence], selection: _Selection) -> dict[str, Any
         "retired": retired,
         "page_size": PAGE_SENTENCES,
     }
-
-
-def _searchable(text: str) -> str:
-    """Let a keyboard's accents match a file's, and a letter without its accent the beginning of one with it."""
-    return unicodedata.normalize("NFKD", text).casefold()

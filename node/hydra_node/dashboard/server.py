@@ -30,7 +30,7 @@ from hydra_node.dashboard.group import describe_group
 from hydra_node.dashboard.reviews import ReviewApi
 from hydra_node.dashboard.sentences import SentenceApi
 from hydra_node.dashboard.tasks import AnyAction, SavedTask, TaskRunner
-from hydra_node.dashboard.transcripts.routes import TranscriptApi, describe_texts
+from hydra_node.dashboard.transcripts.routes import TranscriptApi, describe_models, describe_texts
 from hydra_node.dashboard.upkeep import delete_copies_of_other_chains, keep_tasks_going
 from hydra_node.dashboard.uploads import receive_uploads
 from hydra_node.dashboard.view import ChainView, ChainWatcher
@@ -138,7 +138,7 @@ class Dashboard(WebServer):
                 page = pages.job_page(view, number) if job else pages.overview(view)
             if page and collection and page["is_own"]:
                 page |= describe_changes(self._client.collection(number), collection.state.prompt_changes)
-                page |= describe_texts(collection)
+                page |= describe_texts(collection) | describe_models(view, self._client.config.home)
             if download in found:
                 tasks[download]["is_outdated"] = pages.is_outdated(view, found[download][2])
             chain = {"id": view.chain_id, "now": view.now, "currency": view.currency, "is_hosted": view.is_hosted}

@@ -139,8 +139,9 @@ class SavedTask:
         return bool(action and status and action.request_id == request_id and "plan" in status.result)
 
     def archive(self) -> Path | None:
-        """Return the zip file that the task has prepared for download, if there is one."""
-        return next((self.folder / OUTPUT).glob("*.zip"), None)
+        """Return the zip file or the table that the task has prepared for download, if there is one."""
+        output = self.folder / OUTPUT
+        return next(output.glob("*.zip"), None) or next(output.glob("*.csv"), None)
 
     @property
     def worker_file(self) -> Path:

@@ -3,14 +3,18 @@
 Only a model that the host keeps can be shared, because a withdrawal reaches the n-grams of those.
 """
 
+from collections.abc import Container
 from pathlib import Path
 
 import msgspec
 
+from hydra_node.chain.bindings.events import Certified
+from hydra_node.chain.contracts.projection import projection_of
+from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.models.exported.script import script_placeholders
-from hydra_node.roles.sponsor.jobs.kept_models import list_kept_models, model_folder
+from hydra_node.roles.sponsor.jobs.kept_models import list_kept_models, load_kept_model, model_folder
 from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 
 _FILE = "shared-model.json"
@@ -29,6 +33,22 @@ def speech_models(folder: HostFolder) -> dict[int, str]:
         for each in kept
         if script_placeholders(model_folder(home, each.number)) == ["RECORDING"]
     }
+
+
+def describe_wait(history: EventStore, home: Path, sponsors: Container[str], job: int) -> str:
+    """Return what a host waits for before it keeps the model of a job, or "" if no such model is on its way.
+
+    A host keeps the models of only its owner, whose accounts are the `sponsors`.
+    """
+    projection = projection_of(history)
+    if job not in projection.trainings or projection.jobs[job].sponsor not in sponsors or load_kept_model(home, job):
+        return ""
+    if projection.jobs[job].ended_at:
+        has_model = history.latest(Certified, job_id=job) is not None
+        return f"this computer is still saving the model of job {job}, which takes some minutes" if has_model else ""
+    if history.now < projection.jobs[job].work_end:
+        return f"the model of job {job} is ready once its training has ended and has been checked"
+    return f"the model of job {job} is ready once the last checks of its training have ended"
 
 
 def share(folder: HostFolder, job: int | None) -> None:

@@ -4,6 +4,10 @@ import { at, buttonBar, h, hint, update } from "./dom.js";
 import { count, size } from "./format.js";
 import { notes, showFormTask, startOnSubmit } from "./tasks.js";
 
+/** A download of annotations has the names of the organizer's own files, which it must not replace. */
+export const UNPACKING_ADVICE =
+  "Unpack the files into a new folder, so that they replace none of yours. If ELAN asks for a recording, choose your original.";
+
 const form = at("drafts");
 
 startOnSubmit(form, (action, files) => {
@@ -25,7 +29,7 @@ export function showDrafts(number, tasks) {
     return [
       notes(name, task),
       files > 0 && buttonBar(h("a", { class: "button", href: task.download.url }, title)),
-      files > 0 && hint("Put each file beside its recording. A draft has mistakes, so let a speaker check it."),
+      files > 0 && hint(`${UNPACKING_ADVICE} A draft has mistakes, so let a speaker check it.`),
     ];
   });
 }

@@ -157,14 +157,31 @@ function tryBox(number, { inputs, input_columns: columns }) {
   );
 }
 
+/** Create a model's answer, or the table of its answers for the rows of a file. */
+function answer({ result, download }) {
+  // A text node is never clipped.
+  const text = document.createTextNode(result.answer || "(The model has written nothing.)");
+  if (!result.answers) return h("output", { dir: "auto" }, text);
+  const columns = [
+    ["Row", ([index]) => count(index + 1), "number"],
+    ["Answer", ([, each]) => bdi(each)],
+  ];
+  return [
+    buttonBar(h("a", { class: "button", href: download.url }, `Download the answers for ${count(result.rows)} rows`)),
+    result.rows > result.answers.length && hint(`These are the first ${count(result.answers.length)}.`),
+    h(
+      "div",
+      { class: "scrolling", tabindex: 0, role: "region", "aria-label": "Answers", "aria-live": "off" },
+      table("Answers", columns, [...result.answers.entries()]),
+    ),
+  ];
+}
+
 /** Show the box to try a job's model once that is prepared, and the latest answer. */
 export function showTryBox(number, tasks) {
   const model = tasks[`model-${number}`];
   if (model?.inputs?.length > 0) update("job-try", model.inputs, () => tryBox(number, model));
   if (!at("try-answer")) return;
   const task = tasks[`predict-${number}`];
-  update("try-answer", task, () => [
-    progress(`predict-${number}`, task),
-    task?.state === "done" && h("output", { dir: "auto" }, task.result.answer || "(The model has written nothing.)"),
-  ]);
+  update("try-answer", task, () => [progress(`predict-${number}`, task), task?.state === "done" && answer(task)]);
 }

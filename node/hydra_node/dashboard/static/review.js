@@ -4,6 +4,7 @@
 import { request } from "./api.js";
 import { at, bdi, disclosure, facts, h, hint, inlineRow, show, table, tile, tileList } from "./dom.js";
 import { account, count, named } from "./format.js";
+import { forgetTyped, keepTyped, typed } from "./typed.js";
 
 const LONG_TEXT_CHARACTERS = 300;
 const POLL_MS = 3000;
@@ -49,8 +50,6 @@ export class ReviewPage {
   #updates = Promise.resolve();
   #drawn;
   #needsRenewal = true;
-  /** The corrections that have been typed but not saved, by the IDs of their fields. They outlast a new drawing. */
-  #drafts = new Map();
 
   constructor(campaign, query, signal) {
     this.#campaign = campaign;
@@ -94,9 +93,13 @@ export class ReviewPage {
 
   #finishCorrection(change) {
     const id = correctionId(change);
-    if (this.#drafts.get(id) === change.value) this.#drafts.delete(id);
+    forgetTyped(this.#typedKey(id), change.value);
     const forms = at(id)?.closest("details");
-    if (forms) forms.open = [...forms.querySelectorAll("[id]")].some((each) => this.#drafts.has(each.id));
+    if (forms) forms.open = [...forms.querySelectorAll("[id]")].some((each) => typed(this.#typedKey(each.id)) !== null);
+  }
+
+  #typedKey(id) {
+    return `review/${this.#campaign}/${id}`;
   }
 
   #view(page) {
@@ -241,10 +244,8 @@ export class ReviewPage {
   #correction(change, { classes }) {
     const choices = classes[change.column].map((name) => h("option", { value: name }, name));
     const id = correctionId(change);
-    const input = () => this.#drafts.set(id, control.value);
-    const control =
-      choices.length > 0 ? h("select", { id, input }, choices) : h("textarea", { id, input, dir: "auto" });
-    control.value = this.#drafts.get(id) ?? change.value;
+    const control = choices.length > 0 ? h("select", { id }, choices) : h("textarea", { id, dir: "auto" });
+    keepTyped(control, this.#typedKey(id), change.value);
     const click = () => this.#queue({ ...change, action: "correct", value: control.value });
     const save = h("button", { type: "button", class: "plain", click }, "Save");
     return h("div", { class: "correction" }, h("label", {}, change.column, control), save);

@@ -4,10 +4,12 @@ import { request, send } from "./api.js";
 import { at, buttonBar, h, hint, inlineRow, paragraph, show, table, update } from "./dom.js";
 import { capitalized, count } from "./format.js";
 import { button, showFormTask, startOnSubmit } from "./tasks.js";
+import { forgetTyped, keepTyped, noteTyped, typed } from "./typed.js";
 
 const SEARCH_DELAY_MS = 250;
 const COUNT_INTERVAL_MS = 10_000;
 const form = at("sentences");
+const newSentences = form.elements.typed;
 
 /**
  * Return the panel's first state for a collection. `start` is that of its page, and `edited` a sentence's index. The list
@@ -20,6 +22,7 @@ let loading = new AbortController();
 let isAdding = false;
 
 const path = () => `/collections/${shown.number}/sentences`;
+const additionKey = () => `sentences/${shown.number}`;
 
 async function load() {
   loading.abort();
@@ -58,12 +61,18 @@ function edit(index) {
 
 function editor({ index, text, recordings }) {
   const field = h("textarea", { id: "sentence-text", dir: "auto", rows: 2, "aria-label": "Corrected sentence" });
-  field.value = text;
+  const key = `sentence/${shown.number}/${index}/${text}`;
+  keepTyped(field, key, text);
   const box = h("input", { id: "sentence-applies", type: "checkbox" });
   const those = recordings === 1 ? "the recording that was" : `the ${count(recordings)} recordings that were`;
-  const save = () => {
+  const save = async () => {
     const fields = { action: "correct", index, text: field.value, apply_to_recordings: box.checked };
-    return change(fields, "Corrected. The old wording is retired, and earlier recordings are still counted there.");
+    await change(fields, "Corrected. The old wording is retired, and earlier recordings are still counted there.");
+    forgetTyped(key, fields.text);
+  };
+  const cancel = async () => {
+    forgetTyped(key);
+    edit(-1);
   };
   return [
     field,
@@ -71,10 +80,7 @@ function editor({ index, text, recordings }) {
       h("div", { class: "field check" }, box, h("label", { for: box.id }, `Also correct ${those} already made`)),
       hint("Do so if people said the right words in spite of the mistake."),
     ],
-    buttonBar(
-      button("sentence-save", "Save", save),
-      button("sentence-keep", "Cancel", async () => edit(-1), { kind: "plain" }),
-    ),
+    buttonBar(button("sentence-save", "Save", save), button("sentence-keep", "Cancel", cancel, { kind: "plain" })),
   ];
 }
 
@@ -110,6 +116,8 @@ function draw() {
   ]);
 }
 
+newSentences.addEventListener("input", () => noteTyped(additionKey(), newSentences.value));
+
 let searching;
 at("sentence-filter").addEventListener("input", () => {
   clearTimeout(searching);
@@ -132,6 +140,7 @@ export function showSentences(page, task) {
     at("sentence-search").value = "";
     at("sentence-retired").checked = false;
     form.reset();
+    newSentences.value = typed(additionKey()) ?? "";
     for (const id of ["sentence-counts", "sentence-report"]) show(id);
     update("sentence-list", null, () => hint("Loading …"));
   }
@@ -146,7 +155,11 @@ export function showSentences(page, task) {
 
 /** Show how the `task` that adds sentences is going, unless it has ended before this page was opened. */
 function showAddition(number, task) {
-  if (task?.state === "done" && isAdding) form.reset();
+  if (task?.state === "done" && isAdding) {
+    forgetTyped(additionKey(), task.action.typed);
+    form.reset();
+    newSentences.value = typed(additionKey()) ?? ""; // which was typed while the others were being added
+  }
   isAdding = task?.state === "running";
   if (isAdding) shown.request = task.action.request_id;
   const watched = task?.action.request_id === shown.request ? task : undefined;

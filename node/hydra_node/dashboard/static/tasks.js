@@ -19,6 +19,18 @@ export function button(id, text, act, { question = null, kind = null, label = nu
   return h("button", { id, type: "button", class: kind, "aria-label": label, click }, text);
 }
 
+// The first click may have put another button under the pointer, such as that of the next card. Only pages can be
+// turned so quickly on purpose.
+document.addEventListener(
+  "click",
+  (event) => {
+    if (event.detail < 2 || !(event.target instanceof Element) || !event.target.closest("button:not(.pager *)")) return;
+    event.preventDefault();
+    event.stopPropagation();
+  },
+  { capture: true },
+);
+
 /** Create the list of a task's remarks. Its warnings are in view, and the others on request. */
 export function notes(name, task) {
   const isWarning = (text) => /warning/i.test(text);
@@ -62,7 +74,7 @@ function controlFor(form, flag) {
   return form.querySelector(`:is([name="${name}"], [name="columns.${name}"]):enabled`);
 }
 
-/** Show an error beside the field that it begins with, or else beside the file. Flags become the titles of fields. */
+/** Show an error beside the field that it begins with, or else the file or the button. Flags become fields' titles. */
 function showError(form, error) {
   for (const each of form.querySelectorAll(".field-error")) each.remove();
   for (const each of form.querySelectorAll("[aria-invalid]")) each.ariaInvalid = null;
@@ -80,8 +92,9 @@ function showError(form, error) {
     (flag && controlFor(form, flag)) ||
     form.querySelector("[type=file]:enabled") ||
     form.querySelector("input:enabled");
-  culprit.ariaInvalid = "true";
   const message = h("p", { class: "field-error", role: "alert" }, capitalized(text));
+  if (!culprit) return at(`${form.id}-task`).before(message);
+  culprit.ariaInvalid = "true";
   culprit.closest(".field").append(message);
   culprit.focus({ preventScroll: true });
   message.scrollIntoView({ block: "center" });

@@ -2,8 +2,10 @@
 
 import { command, request, send, startTask } from "./api.js";
 import { at, bdi, buttonBar, h, hint, panel, paragraph, show, table, tile, tileList, update } from "./dom.js";
+import { UNPACKING_ADVICE } from "./drafts.js";
 import { capitalized, count, size, when } from "./format.js";
 import { button, notes, progress, showFormTask, startOnSubmit } from "./tasks.js";
+import { forgetTyped, keepTyped, typed } from "./typed.js";
 
 const RELOAD_MS = 3000;
 const [adding, download, consent] = ["recordings", "transcripts", "consent"].map(at);
@@ -41,13 +43,30 @@ function goTo(start) {
   return load(true);
 }
 
-async function change(fields) {
+/** Send a change, and then show the new parts, with a `report` of what has happened. */
+async function change(fields, report = () => null) {
+  const { number } = shown;
   await send(path(), JSON.stringify(fields));
+  const content = report();
+  if (number !== shown.number) return;
+  show("texts-decided", content);
   await load(true);
 }
 
-function card({ clip, recording, start, sentence, draft, text, texts }, index) {
-  const settle = (chosen) => change({ action: "settle", clip, text: chosen });
+/** Create the line that says what the organizer has `chosen` for a part, with a button to bring back what was `before`. */
+function decided(clip, chosen, before) {
+  const undo = () => change({ action: "settle", clip, text: before }, () => paragraph("Your decision is undone."));
+  const what = chosen ? ["Saved: ", bdi(chosen)] : "The part is left out.";
+  return h("div", { class: "said" }, h("div", {}, what), button("texts-undo", "Undo", undo, { kind: "plain" }));
+}
+
+function card({ clip, recording, start, sentence, draft, text, texts, decision }, index) {
+  const key = `part/${shown.number}/${clip}`;
+  const settle = (chosen) =>
+    change({ action: "settle", clip, text: chosen }, () => {
+      forgetTyped(key, chosen);
+      return decided(clip, chosen, decision);
+    });
   const small = (id, title, act, label = null) => button(`${id}-${index}`, title, act, { kind: "plain", label });
   const play = small("play", "Play", async () => {
     const { wav } = await request(`${path()}/sound?${new URLSearchParams({ clip })}`);
@@ -62,7 +81,8 @@ function card({ clip, recording, start, sentence, draft, text, texts }, index) {
   };
   const input = () => field.toggleAttribute("data-edited", true);
   const field = h("textarea", { id: `text-${index}`, dir: "auto", rows: 2, "aria-label": "Your own text", input });
-  field.value = text || texts[0]?.text || draft;
+  keepTyped(field, key, text || texts[0]?.text || draft);
+  if (typed(key) !== null) input();
   const save = async () => {
     if (!field.value.trim()) throw new Error("Type the text first.");
     await settle(field.value);
@@ -161,6 +181,7 @@ export function showTranscripts(page, tasks, group) {
     at("texts-search").value = "";
     at("texts-parts").hidden = true;
     adding.reset();
+    show("texts-decided");
     for (const id of ["texts-counts", "texts-list"]) update(id, null, () => null);
   }
   if (String(changes) !== shown.changes && performance.now() > shown.loadedAt + RELOAD_MS) {
@@ -172,9 +193,14 @@ export function showTranscripts(page, tasks, group) {
     models.map(([job, title]) => h("option", { value: job }, `Job ${job}${title && `: ${title}`}`)),
     h("option", { value: "" }, "None: people write from the start"),
   ]);
+  const awaited = page.awaited_models.filter(([job]) => !models.some(([ready]) => ready === job));
+  update("recordings-awaited", awaited, () =>
+    awaited.map(([, wait]) => hint(`${capitalized(wait)}. If it is for speech, it then appears here.`)),
+  );
   showAddition(tasks[`recordings-${number}`]);
   showDownload(tasks[`transcripts-${number}`]);
-  showTraining(tasks[`again-${number}`], models[0]?.[0], group?.quick_starts ?? []);
+  const earlier = models[0]?.[0];
+  showTraining(tasks[`again-${number}`], earlier, group?.quick_starts ?? [], page.forgotten_jobs.includes(earlier));
 }
 
 function showAddition(task) {
@@ -195,30 +221,34 @@ function showDownload(task) {
     const title = `Download the transcripts (${size(task.download.size)})`;
     return [
       buttonBar(h("a", { class: "button", href: task.download.url }, title)),
-      hint(["They have what was checked by ", when(task.started_at, true), ". Put each file beside its recording."]),
+      hint(["They have what was checked by ", when(task.started_at, true), ". ", UNPACKING_ADVICE]),
     ];
   });
 }
 
 /** Offer to repeat the job `earlier` with the texts so far. When the new job has opened, go to its page. */
-function showTraining(task, earlier, quickStarts) {
+function showTraining(task, earlier, quickStarts, isForgotten) {
   if (isAwaitingJob && task?.result.job) location.hash = `#job/${task.result.job}`;
   isAwaitingJob = task?.state === "running";
   const isUseful = earlier && latest && checked(latest.counts) > 0 && !isAwaitingJob;
   const hasQuick = quickStarts.includes(earlier);
   const start = (quick) => () => startTask({ action: "again", number: shown.number, earlier, quick });
-  update("texts-again", [isUseful, earlier, hasQuick, task], () => [
-    isUseful && [
-      buttonBar(
-        button("again", "Train again", start(false)),
-        hasQuick && button("again-quickly", "Adapt the model quickly", start(true), { kind: "plain" }),
-      ),
-      hint(
-        `“Train again” repeats the whole training of job ${earlier} with the checked texts too. ` +
-          (hasQuick ? "Adapting goes on from that job's model, and trains only its last layers. " : "") +
-          "Hydra then tests both models on the same recordings.",
-      ),
-    ],
+  update("texts-again", [isUseful, isForgotten, earlier, hasQuick, task], () => [
+    isUseful &&
+      isForgotten &&
+      hint(`This computer has only the model of job ${earlier}. For a new one, press “Train on it”.`),
+    isUseful &&
+      !isForgotten && [
+        buttonBar(
+          button("again", "Train again", start(false)),
+          hasQuick && button("again-quickly", "Adapt the model quickly", start(true), { kind: "plain" }),
+        ),
+        hint(
+          `“Train again” repeats the whole training of job ${earlier} with the checked texts too. ` +
+            (hasQuick ? "Adapting goes on from that job's model, and trains only its last layers. " : "") +
+            "Hydra then tests both models on the same recordings.",
+        ),
+      ],
     progress(`again-${shown.number}`, task),
   ]);
 }

@@ -4,6 +4,7 @@ import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
@@ -12,14 +13,20 @@ from aiohttp import web
 from hydra_node.client.client import Client
 from hydra_node.collection import files
 from hydra_node.collection.folder import Collection
-from hydra_node.collection.parts import Part, list_parts
+from hydra_node.collection.parts import Part, list_parts, write_texts
 from hydra_node.collection.texts import ORGANIZER, TextState
+from hydra_node.dashboard.searching import matcher, searchable
+from hydra_node.dashboard.view import ChainView
 from hydra_node.datasets import audio
+from hydra_node.hosting.sharing import describe_wait
 from hydra_node.roles.sponsor.campaigns.continuing import takes_uploads
+from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
+from hydra_node.roles.sponsor.retraining import can_repeat
 from hydra_node.web.server import json_response, parse_query, read_json
 
 PAGE_PARTS = 10
 MAX_RECORDINGS = 50
+_LATEST_JOBS = 20
 
 
 class _Selection(msgspec.Struct, forbid_unknown_fields=True):
@@ -33,7 +40,7 @@ class _Clip(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Settlement(_Clip, tag="settle", tag_field="action"):
-    text: str
+    text: str | None  # None takes the organizer's decision back
 
 
 class _Removal(msgspec.Struct, forbid_unknown_fields=True, tag="remove", tag_field="action"):
@@ -79,11 +86,11 @@ class TranscriptApi:
         change: _Settlement | _Removal = await read_json(request, _Settlement | _Removal)  # type: ignore[arg-type]  # a union
 
         def apply() -> None:
-            collection = self.client.collection(self._collection(request).number)
+            collection = self._collection(request)
             if isinstance(change, _Settlement):
-                collection.settle(change.clip, change.text)
+                write_texts(collection, change.clip, {ORGANIZER: change.text})
             else:
-                collection.remove_recording(change.recording)
+                self.client.collection(collection.number).remove_recording(change.recording)
             self.on_change(collection.number)
 
         await asyncio.to_thread(apply)
@@ -108,9 +115,26 @@ def describe_texts(collection: Collection) -> dict[str, Any]:
     }
 
 
+def describe_models(view: ChainView, home: Path) -> dict[str, Any]:
+    """Return the JSON that says which models are still to come, and which jobs cannot be repeated."""
+    trainings = view.projection.trainings
+    waits = ((job, describe_wait(view.history, home, view.wallets, job)) for job in sorted(trainings)[-_LATEST_JOBS:])
+    kept = [each.number for each in view.kept_models()[-_LATEST_JOBS:]]
+
+    def run_of(job: int) -> RunFolder | None:
+        return view.run_of(job) if job in trainings else None
+
+    return {
+        "awaited_models": [(job, wait) for job, wait in waits if wait],
+        "forgotten_jobs": [job for job in kept if not can_repeat(home, job, run_of)],
+    }
+
+
 def _page(collection: Collection, selection: _Selection, names: Mapping[str, str]) -> dict[str, Any]:
     found, texts = list_parts(collection.state), collection.state.texts
-    named = [each for each in found if selection.search.casefold() in each.recording.casefold()]
+    is_found = matcher(selection.search)
+    wanted = {name for name in {each.recording for each in found} if is_found(searchable(name))}
+    named = [each for each in found if each.recording in wanted]
     matches = [each for each in named if each.transcript.state is selection.state]
     start = min(selection.start, max(0, len(matches) - 1) // PAGE_PARTS * PAGE_PARTS)
     by_recording = defaultdict[str, Counter[str]](Counter)
@@ -152,4 +176,5 @@ def _part(part: Part, names: Mapping[str, str]) -> dict[str, Any]:
         "text": part.transcript.text,
         "draft": part.transcript.draft,
         "texts": texts,
+        "decision": part.transcript.text if part.transcript.is_settled else None,
     }

@@ -9,7 +9,9 @@ quick one goes on from the earlier job's model, whose tuned layers it keeps.
 
 import contextlib
 import re
+from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from hydra_node.collection.folder import Collection, Collections
@@ -37,11 +39,20 @@ from hydra_node.session.session import Session
 from hydra_node.system import filesystem
 
 _PLAN_ANEW = "press “Train on it”, and choose the data yourself"
+_Runs = Callable[[int], RunFolder | None]
 
 
 def can_go_on_quickly(home: Path, number: int) -> bool:
     """Return whether the host in Hydra's `home` keeps a model of a job that a quick job can train further."""
     return (model_folder(home, number) / DECODING_FILE).is_file()
+
+
+def can_repeat(home: Path, number: int, run_of: _Runs) -> bool:
+    """Return whether this computer knows how a job was started, which it does not after a restore.
+
+    `run_of` returns this computer's folder for a job, or None if the chain does not know the job.
+    """
+    return _first_request(home, number, run_of) is not None
 
 
 def request_again(
@@ -55,7 +66,7 @@ def request_again(
     Raises:
         HydraError: This computer no longer has the earlier job's options or files, or the collection has no data.
     """
-    saved = _first_request(session, earlier)
+    saved = _first_request(session.config.home, earlier, partial(_run_of, session))
     if saved is None:
         raise HydraError(f"this computer no longer knows how job {earlier} was started", remedy=_PLAN_ANEW)
     if is_quick:
@@ -75,17 +86,22 @@ def request_again(
     return replace(saved, data=data, title=title, request_id=request_id)
 
 
-def _first_request(session: Session, number: int) -> JobRequest | None:
-    """Return the options of a job or, if it has only gone on from a stopped job or a kept model, those of that job."""
+def _run_of(session: Session, number: int) -> RunFolder | None:
     if kept_instead_of_job(session, number):
         return None
-    saved = load_request(RunFolder.of_job(session.config.home, session.reader, number), data="none yet")
+    return RunFolder.of_job(session.config.home, session.reader, number)
+
+
+def _first_request(home: Path, number: int, run_of: _Runs) -> JobRequest | None:
+    """Return the options of a job or, if it has only gone on from a stopped job or a kept model, those of that job."""
+    run = run_of(number)
+    saved = load_request(run, data="none yet") if run else None
     if saved and isinstance(saved.model, str):
         start = Path(saved.model)
-        if start.name.isdecimal() and start == model_folder(session.config.home, int(start.name)).resolve():
-            return _first_request(session, int(start.name))
+        if start.name.isdecimal() and start == model_folder(home, int(start.name)).resolve():
+            return _first_request(home, int(start.name), run_of)
     stopped = re.match(r"after job (\d+) ", saved.request_id) if saved else None
-    return _first_request(session, int(stopped[1])) if stopped else saved
+    return _first_request(home, int(stopped[1]), run_of) if stopped else saved
 
 
 def _current_data(session: Session, collection: Collection, earlier: int) -> list[str]:
