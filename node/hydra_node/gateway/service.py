@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -65,6 +66,7 @@ This exposes a faulty device early. The page takes part in a job as one trainer,
 false result, and a small group's job may have no other trainer.
 """
 RESTART_SECONDS = 60.0  # after which a host's page trains again, if its trainer has failed
+_WALLET_ENDPOINT = re.compile(r"https://\S+|http://(localhost|127\.0\.0\.1)(:\d+)?(/\S*)?")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -82,7 +84,7 @@ class GatewayOptions(Options):
     key: Path | None = None
     """PEM private key of the certificate."""
     public_rpc: str = ""
-    """Public endpoint of the chain, for visitors' wallets that do not know it."""
+    """Public HTTPS endpoint of the chain, for visitors' wallets that do not know it."""
     translation: Path | None = None
     """JSON file with the page's words in another language."""
     relay_budget: Amount = "500"
@@ -105,8 +107,11 @@ class GatewayOptions(Options):
     def _validate(self) -> None:
         if self.public_url and not self.public_url.startswith(("http://", "https://")):
             raise InvalidOptionError("invalid --public-url", expected="a URL such as https://hydra.example.org")
-        if self.public_rpc and not self.public_rpc.startswith(("http://", "https://")):
-            raise InvalidOptionError("invalid --public-rpc", expected="a URL such as https://rpc.example.org")
+        if self.public_rpc and not _WALLET_ENDPOINT.fullmatch(self.public_rpc):
+            raise InvalidOptionError(
+                "invalid --public-rpc: wallets add a chain only by HTTPS, or on localhost",
+                expected="a URL such as https://rpc.example.org",
+            )
         if ":" not in self.web:
             raise InvalidOptionError("invalid --web", expected="HOST:PORT, such as 0.0.0.0:8480")
         if not (self.stake or self.job):
