@@ -44,6 +44,19 @@ ENTER_ROW = """(values) => {
   label.click();
   document.getElementById("add").click();
 }"""
+LOCK_WALLET = """() => {
+  const [request, unlocked] = [ethereum.request, new Promise((resolve) => { window.unlock = resolve; })];
+  ethereum.request = (asked) => unlocked.then(() => request(asked));
+}"""
+LOSE_NEXT_ANSWER = """() => {
+  const send = fetch;
+  window.fetch = async (url, options) => {
+    const response = await send(url, options);
+    if (options?.method !== "POST") return response;
+    window.fetch = send;
+    throw new TypeError("Failed to fetch");
+  };
+}"""
 Row = Sequence[str]
 amount = HYDRA_TOKEN.format
 
@@ -87,6 +100,12 @@ def enter(page: Page, rows: Sequence[Row]) -> None:
         expect(page.locator("#fields input[type=text]").first).to_have_value("")
 
 
+def move_nothing(page: Page) -> None:
+    page.get_by_label("Payout address").fill(Wallet.create().address)
+    tap(page, "Move the key's pay there")
+    shows(page, "#wallet-status", "Nothing to move yet")
+
+
 def restore(page: Page, backup: Path) -> None:
     page.once("dialog", lambda dialog: dialog.accept())
     page.get_by_label("Restore key").set_input_files(backup)
@@ -94,14 +113,19 @@ def restore(page: Page, backup: Path) -> None:
 
 
 def submit_with_wallet(page: Page, wallet: BrowserWallet, rows: Sequence[Row]) -> None:
-    page.get_by_text("Where your pay goes").tap()
-    tap(page, "Connect Fox")
-    expect(page.locator("#paid-to")).to_have_text(wallet.key.address)
     enter(page, rows)
+    check_layout(page, "connect-first")
+    tap(page, "Connect Fox")  # above Submit
+    expect(page.locator("#paid-to")).to_have_text(wallet.key.address)
+    expect(page.locator("#connect-first")).to_be_hidden()
     wallet.declines = {"eth_signTypedData_v4"}
     submit(page, "You have declined this in your wallet")
     wallet.declines = set()
-    submit(page)
+    page.evaluate(LOCK_WALLET)
+    submit(page, "Open your wallet")
+    page.evaluate("unlock()")
+    shows(page, "#data-status", "Thank you")
+    page.get_by_text("Where your pay goes").tap()
     tap(page, "Show the token in my wallet")
     check_layout(page, "wallet")
 
@@ -113,6 +137,7 @@ def submit_twice_with_key(page: Page, rows: Sequence[Row], backup: Path) -> None
     enter(page, rows[:12])
     page.route(SIGNATURES, lambda route: route.abort(), times=1)
     submit(page, "Your items are still on this device")
+    shows(page, "#data-status", "No answer came")
     submit(page)
     shows(page, "#submitted", "Handed to the validators")
     expect(page.locator("#submitted article")).to_have_count(1)
@@ -121,6 +146,7 @@ def submit_twice_with_key(page: Page, rows: Sequence[Row], backup: Path) -> None
     enter(page, [*rows[12:], ("510", "35", "140", "2", "setosa"), ("7", "320", "4", "140", "versicolor")])
     submit(page)
     page.get_by_text("Where your pay goes").tap()
+    move_nothing(page)
     with page.expect_download() as download:
         tap(page, "Back up key")
     download.value.save_as(backup)
@@ -148,13 +174,15 @@ def check_dashboard(browser: Browser, world: World, bootstrap: str, page: Page, 
         board.evaluate(AXE.read_text(encoding="utf-8"))
         assert accessibility_issues(board) == []
 
-        page.get_by_role("button", name="Withdraw").first.tap()
-        tap(page, "Yes, withdraw it")
+        page.evaluate(LOSE_NEXT_ANSWER)
+        page.get_by_role("button", name="Take back this data").first.tap()
+        tap(page, "Yes, take it back")
         shows(page, "#submitted", "You have withdrawn")
         board.get_by_role("link", name="Review the data").click()
         expect(board.locator("#review-body tbody tr")).to_have_count(2)
         board.get_by_role("link", name="Overview").click()
         shows(board, "#campaigns", "26 of")
+        assert (status.items_submitted, campaign.status().items_submitted) == (41, 26)
 
 
 def test_pay_reaches_a_wallet_and_is_moved_from_a_restored_key_without_ether(world: World) -> None:
@@ -204,13 +232,19 @@ def test_pay_reaches_a_wallet_and_is_moved_from_a_restored_key_without_ether(wor
         check_layout(page, "restored")
 
         recipient = Wallet.create().address
-        page.get_by_label("Payout address").fill(recipient.lower())
+        page.get_by_text("Where your pay goes").tap()
+        tap(page, "Move my pay to a wallet")
+        page.keyboard.type(recipient.lower())
         tap(page, "Move the key's pay there")
         shows(page, "dialog[open]", f"Move {amount(earned)} to this address?{recipient}")
         check_layout(page, "move")
+        page.evaluate(LOSE_NEXT_ANSWER)
         tap(page, "Yes, move it")
         shows(page, "#wallet-status", f"{amount(earned)} moved to {recipient}")
         shows(page, "#balances", "On this browser's key0 HYDRA")
+        expect(page.locator("#moves li")).to_contain_text([f"{amount(earned)} moved to {recipient}"])
+        expect(page.locator("#take-pay")).to_be_hidden()
+        move_nothing(page)
         assert [chain.token.balance_of(each) for each in (key, recipient)] == [0, earned]
         assert [world.rpc.balance_of(each) for each in (wallet.key.address, key, recipient)] == [0, 0, 0]
 

@@ -181,6 +181,8 @@ def test_tokens_that_go_round_in_a_circle_cost_the_gateway_one_move(gateway: Gat
     gateway.pay(first)
     mover.move(*sign(mover, first), "a")
     assert gateway.client.token.balance_of(RECIPIENT) == 2 * PAY
+    listed = [(each.recipient, each.amount) for each in gateway.start().moves_of(first.address)]
+    assert listed == [(second.address, PAY), (RECIPIENT, 2 * PAY)]
 
 
 async def test_concurrent_requests_send_one_transaction(gateway: Gateway) -> None:

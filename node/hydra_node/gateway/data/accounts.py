@@ -1,7 +1,7 @@
 """The HTTP routes of a public gateway that show what an account has submitted and earned, and that move its pay.
 
-All that they show is public, and comes from the chain and from the documents that the chain names. So it needs no
-signature, is the same in every browser, and outlasts the gateway's own record of a submission.
+All that they show is public. Apart from the list of moves, it comes from the chain and from the documents that the
+chain names. So it needs no signature, is the same in every browser, and outlasts the gateway's record of a submission.
 """
 
 import asyncio
@@ -113,6 +113,10 @@ class AccountApi:
             return {
                 "balance_wei": str(self._client.token.balance_of(account)),
                 "data_wei": str(claimed_for_data(self._client.history, account)),
+                "moves": [
+                    {"nonce": each.nonce, "recipient": each.recipient, "wei": str(each.amount), "time": each.created_at}
+                    for each in self._mover.moves_of(account)
+                ],
                 "currency": msgspec.to_builtins(self._client.currency),
             }
 

@@ -10,7 +10,7 @@ import secrets
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import cached_property
 from typing import Any
 
@@ -41,6 +41,8 @@ class MoveAttempt:
         subnet: The IP subnet whose share of the budget pays.
         gas: The wei of ether that the budget has set aside.
         created_at: The chain time of the attempt.
+        recipient: Where the tokens were to go, or "" if the transaction has failed, or was sent by an earlier release.
+        amount: The wei that were to go there.
     """
 
     account: str
@@ -49,6 +51,8 @@ class MoveAttempt:
     subnet: str
     gas: int
     created_at: int
+    recipient: str = ""
+    amount: int = 0
 
 
 def require_new_pay(earned: int, nonce: int, attempts: Sequence[MoveAttempt], least: int) -> None:
@@ -101,6 +105,8 @@ class PayMover:
             attempt = MoveAttempt(**record)
             self._attempts[attempt.account].append(attempt)
             relayer.charge_gas(key, attempt.subnet, attempt.gas, attempt.created_at)
+        for attempts in self._attempts.values():
+            attempts.sort(key=lambda each: each.created_at)
 
     def quote(self, owner: str, recipient: str, subnet: str) -> dict[str, dict[str, Any]]:
         """Return the EIP-712 messages "move" and "permit", with which `owner` sends all its tokens to `recipient`.
@@ -129,10 +135,16 @@ class PayMover:
             attempt = self._plan(move.owner, subnet)  # again, since another move may have ended meanwhile
             self._check(move)
             forwarding = self._forwarding()
-            with self._recorded(attempt) as key:
+            with self._recorded(replace(attempt, recipient=move.recipient, amount=move.amount)) as key:
                 with self._creating:
                     forwarding.create()
                 self._client.send(forwarding.call(move, signature, permit), key=f"move-{key}", is_capped=True)
+
+    def moves_of(self, owner: str) -> list[MoveAttempt]:
+        """Return the moves that this gateway has sent for an account and that the chain has recorded, in order."""
+        latest = {each.nonce: each for each in self._attempts.get(owner, ()) if each.recipient}
+        count = self._forwarding().nonce(owner) if latest else 0
+        return [latest[nonce] for nonce in sorted(latest) if nonce < count]
 
     @cached_property
     def _found(self) -> Forwarding | None:
@@ -194,8 +206,12 @@ class PayMover:
         try:
             yield key
         except (RevertedError, TransactionRejectedError) as error:
-            if not (isinstance(error, RevertedError) and error.transaction):
-                self._store.delete(key)
-                self._attempts[attempt.account].remove(attempt)
+            self._store.delete(key)
+            self._attempts[attempt.account].remove(attempt)
+            if isinstance(error, RevertedError) and error.transaction:
+                failed = replace(attempt, recipient="", amount=0)
+                self._attempts[attempt.account].append(failed)
+                self._store.put(key, asdict(failed))
+            else:
                 self._relayer.release_gas(key)
             raise

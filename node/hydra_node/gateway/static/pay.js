@@ -2,7 +2,7 @@
 // wallet, backs up and restores the page's key, and moves that key's tokens.
 
 import { askVisitor, at, field, h, reporting, saveFile, showFacts, showText } from "./dom.js";
-import { formatTokens } from "./format.js";
+import { formatTime, formatTokens } from "./format.js";
 import { available, watchToken } from "./providers.js";
 import { getJson, post } from "./request.js";
 import * as wallet from "./wallet.js";
@@ -12,6 +12,8 @@ const fetchChain = async () => (await getJson("/data/campaigns")).chain;
 
 /** Whether the balances may have changed since the page has shown them. */
 let isStale = true;
+/** @type {{owner: string, nonce: number} | undefined} A move that was sent without success, and may yet be recorded. */
+let doubted;
 
 /** Connect the panel's controls, and look for wallets. */
 export function mountPay() {
@@ -23,6 +25,10 @@ export function mountPay() {
   on("save-payout", "click", savePayout);
   on("payout-form", "submit", move);
   at("pay-goes").addEventListener("click", () => at("wallet").setAttribute("open", ""));
+  at("take-pay").addEventListener("click", () => {
+    at("wallet").setAttribute("open", "");
+    at("payout").focus();
+  });
   at("wallet").addEventListener("toggle", () => dispatchEvent(new Event("hydra-pay")));
   addEventListener("hydra-wallet", showAccounts);
   wallet.followWallets();
@@ -32,6 +38,7 @@ function showAccounts() {
   const [connected, key] = [wallet.connectedAddress(), wallet.pageAccount().address];
   if (at("paid-to").textContent !== wallet.contributorAddress() || at("key-address").textContent !== key) {
     for (const id of ["balances", "earnings"]) showFacts(id, {});
+    at("moves").replaceChildren();
     field("payout").value = wallet.payoutAddress();
     isStale = true;
   }
@@ -43,11 +50,16 @@ function showAccounts() {
   at("connected").hidden = !connected;
   at("unconnected").hidden = Boolean(connected);
   at("no-wallet").hidden = available().length > 0;
-  const button = (each) => {
-    const click = reporting("wallet-status", () => wallet.connect(each));
+  at("connect-first").hidden = Boolean(connected) || available().length === 0;
+  const button = (status) => (each) => {
+    const click = reporting(status, () => {
+      showText(status, t("Open your wallet, and answer it."));
+      return wallet.connect(each);
+    });
     return h("button", { type: "button", click }, t("Connect {wallet}", { wallet: each.name }));
   };
-  at("wallets").replaceChildren(...available().map(button));
+  at("wallets").replaceChildren(...available().map(button("wallet-status")));
+  at("first-wallets").replaceChildren(...available().map(button("data-status")));
 }
 
 /**
@@ -56,7 +68,7 @@ function showAccounts() {
  */
 export async function refreshBalances(hasChanged) {
   if (hasChanged) isStale = true;
-  if (!(isStale || at("wallet").hasAttribute("open"))) return;
+  if (!(isStale || doubted || at("wallet").hasAttribute("open"))) return;
   const addresses = wallet.ownAddresses();
   const accounts = await Promise.all(addresses.map((each) => getJson(`/data/accounts/${each}/balance`)));
   if (addresses.join() !== wallet.ownAddresses().join()) return;
@@ -68,7 +80,23 @@ export async function refreshBalances(hasChanged) {
     [t("On this browser's key")]: balances[balances.length - 1],
   };
   for (const id of ["balances", "earnings"]) showFacts(id, facts);
+  showMoves(addresses[addresses.length - 1], accounts[accounts.length - 1]);
   isStale = false;
+}
+
+const describeMove = ({ wei, recipient }, currency) =>
+  t("{amount} moved to {address}.", { amount: formatTokens(wei, currency), address: recipient });
+
+/** List the moves of the page's key, offer another if it has tokens, and tell the outcome of one that was in doubt. */
+function showMoves(owner, { moves, currency, balance_wei: balance }) {
+  const entry = (each) =>
+    h("li", {}, h("div", { class: "quiet" }, formatTime(each.time - Date.now() / 1000)), describeMove(each, currency));
+  at("moves").replaceChildren(...moves.map(entry).reverse());
+  at("take-pay").hidden = BigInt(balance) === 0n;
+  const recorded = doubted?.owner === owner && moves.find(({ nonce }) => nonce === doubted.nonce);
+  if (!recorded) return;
+  showText("wallet-status", describeMove(recorded, currency));
+  doubted = undefined;
 }
 
 function backUp() {
@@ -86,6 +114,7 @@ async function restore({ target }) {
 
 async function addToken() {
   const chain = await fetchChain();
+  showText("wallet-status", t("Open your wallet, and answer it."));
   await watchToken(await wallet.readyWallet(chain), chain);
 }
 
@@ -101,6 +130,8 @@ async function move() {
   const path = `/data/accounts/${key.address}/move`;
   at("payout-form").inert = true;
   try {
+    const { balance_wei: balance } = await getJson(`/data/accounts/${key.address}/balance`);
+    if (BigInt(balance) === 0n) return t("Nothing to move yet.");
     const [chain, quote] = await Promise.all([fetchChain(), getJson(`${path}?recipient=${recipient}`)]);
     const amount = formatTokens(quote.amount, chain.currency);
     const network = { id: chain.chain_id, token: chain.token };
@@ -113,7 +144,16 @@ async function move() {
     if (!(await askVisitor(question, effects, { yes: t("Yes, move it") }))) return "";
     showText("wallet-status", t("Moving …"));
     const signatures = await wallet.signMove(chain, key, recipient, quote);
-    await post(path, { recipient, amount: quote.amount, deadline: quote.deadline, ...signatures });
+    doubted = undefined;
+    await post(path, { recipient, amount: quote.amount, deadline: quote.deadline, ...signatures }).catch((cause) => {
+      // Also after a refusal, since the gateway may only have stopped waiting for the chain.
+      doubted = { owner: key.address, nonce: quote.nonce };
+      if (cause.status < 500) throw cause;
+      const unknown = t(
+        "No answer came. If the pay has moved, this page says so as soon as it knows. Trying again is safe.",
+      );
+      throw new Error(unknown, { cause });
+    });
     return t("{amount} moved to {address}.", { amount, address: recipient });
   } finally {
     at("payout-form").inert = false;

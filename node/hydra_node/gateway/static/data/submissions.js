@@ -1,10 +1,10 @@
 // On a public gateway, the list of the visitor's submissions, with their progress, the validators' verdicts, the pay,
 // and a way to withdraw.
 
-import { askVisitor, at, h, reporting } from "../dom.js";
+import { askVisitor, at, h, reporting, showText } from "../dom.js";
 import { formatTime, formatTokens, formatWait } from "../format.js";
 import { getJson, post } from "../request.js";
-import { ownAddresses, signRevocation } from "../wallet.js";
+import { connectedAddress, ownAddresses, signRevocation } from "../wallet.js";
 import { t, translateDefault, translateMessage } from "../words.js";
 import { listEntry } from "./items.js";
 import { describeReason } from "./reasons.js";
@@ -33,6 +33,9 @@ const SIGNING_SECONDS = 600; // after which the gateway has certainly dropped an
 
 /** The accounts whose submissions the gateway has listed since this page was loaded. */
 const listed = new Set();
+
+/** The commitments of the submissions whose withdrawal has got no answer. The chain knows whether it has happened. */
+const doubted = new Set();
 
 const isLost = (record) => Boolean(record.id) && !record.isWithdrawn && LOST.includes(record.status.stage);
 
@@ -94,7 +97,8 @@ async function noteStatus(record) {
  */
 async function completeFromChain(account, known) {
   const needsChain = (each) => (each.id ? each.status.stage === "unknown" : !isFinal(each.status ?? {}));
-  if (listed.has(account) && !known.some(needsChain)) return known;
+  const isDoubted = (each) => doubted.has(each.commitment) && !each.isWithdrawn;
+  if (listed.has(account) && !known.some(needsChain) && !known.some(isDoubted)) return known;
   const all = [...known];
   for (const entry of await getJson(`/data/accounts/${account}`)) {
     const { campaign, commitment, item_count: count, time, title, status } = entry;
@@ -181,7 +185,7 @@ function article(form, record) {
     status.price_wei && status.scores.some(Boolean) && h("p", { class: "quiet" }, explainPay(status)),
     isLost(record) && h("button", { type: "button", click: retry }, t("Try again with these items")),
     h("ul", { class: "items" }, entries),
-    canWithdraw && h("button", { type: "button", class: "secondary", click: takeBack }, t("Withdraw")),
+    canWithdraw && h("button", { type: "button", class: "secondary", click: takeBack }, t("Take back this data")),
     h("p", { id: commitment, class: "bad", role: "status" }),
   );
 }
@@ -240,12 +244,21 @@ function verdict({ scores, full_score: full, reasons, fault }, index) {
 async function withdraw(chain, record) {
   const { campaign, account, commitment } = record;
   const effects = [
+    t("This is not how you get your pay."),
     t("It is left out of all later training. Older backups, downloads and trained models cannot be recalled."),
     t("If the campaign is still open, you are not paid for it. You cannot undo this."),
   ].map((text) => h("p", {}, text));
-  if (!(await askVisitor(t("Withdraw this submission?"), effects, { yes: t("Yes, withdraw it") }))) return;
+  if (!(await askVisitor(t("Take back this data?"), effects, { yes: t("Yes, take it back") }))) return;
+  if (account === connectedAddress()) showText(commitment, t("Open your wallet, and answer it."));
   const signature = await signRevocation(chain, record);
-  await post("/data/withdrawals", { campaign, commitment, account, signature });
+  await post("/data/withdrawals", { campaign, commitment, account, signature }).catch((cause) => {
+    if (cause.status < 500) throw cause;
+    doubted.add(commitment);
+    const unknown = t(
+      "No answer came. If it is taken back, this page says so as soon as it knows. Trying again is safe.",
+    );
+    throw new Error(unknown, { cause });
+  });
   await records.change(record, { isWithdrawn: true });
   await records.releaseItems(record);
 }

@@ -55,7 +55,11 @@ async function send(form) {
   const { number } = form.campaign;
   const account = contributorAddress();
   // Before the upload, which would expire while the visitor unlocks the wallet or adds the chain.
-  if (connectedAddress()) await readyWallet(form.chain);
+  if (connectedAddress()) {
+    showText("data-status", t("Open your wallet, and answer it."));
+    at("data-status").scrollIntoView({ block: "nearest" });
+    await readyWallet(form.chain);
+  }
 
   showText("data-status", t("Uploading …"));
   const redemption = await signRedemption(form.chain, number, account, linkKey(number));
@@ -68,8 +72,14 @@ async function send(form) {
   const record = describeSubmission(items, { id, commitment: lot.commitment, account });
   await records.add(record, items);
   await post(`/data/submissions/${id}`, { signature }).catch(async (error) => {
-    if (error.status < 500) await records.forget(record);
-    throw error;
+    if (error.status < 500) {
+      await records.forget(record);
+      throw error;
+    }
+    const unknown = t(
+      "No answer came. If the gateway has got this, it is listed below soon. Otherwise, submit it again.",
+    );
+    throw new Error(unknown, { cause: error });
   });
   await records.markReceived(record);
 }
