@@ -7,6 +7,7 @@ from hydra_node.collection.folder import Collections
 from hydra_node.datasets.lineage import Lineage, RowOrigin
 from hydra_node.evaluation.decoding import write_ngrams
 from hydra_node.models.speech.exporting import DecodingSettings
+from hydra_node.models.speech.ngrams import counted_texts
 from hydra_node.roles.participant.withdrawals import withdrawn_from
 from hydra_node.roles.sponsor.jobs.kept_texts import TEXTS_FILE, KeptTexts, forget_withdrawn
 from hydra_node.roles.sponsor.jobs.records import save_record
@@ -20,7 +21,7 @@ def keep_ngrams(host: Path, written: tuple[str, ...] = ()) -> Path:
     origin = RowOrigin(collection.terms.network, collection.uploads()[0].own_id(1))
     transcripts = ["ccc", "ccc", "ccc"]
     save_record(model / TEXTS_FILE, KeptTexts(Lineage.of((), [origin] * len(transcripts)), transcripts, written))
-    write_ngrams(model, [*transcripts, *written], None)
+    write_ngrams(model, counted_texts(transcripts, written), None)
     return model
 
 

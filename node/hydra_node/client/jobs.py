@@ -23,7 +23,7 @@ class Job(EscrowHandle["Job"]):
         return job_status(self._session, self.number)
 
     @extras.explain_missing_imports()
-    def export(self, out: str | Path, *, step: int | None = None) -> ModelExported:
+    def export(self, out: str | Path, *, step: int | None = None, full_ngrams: bool = False) -> ModelExported:
         """Save the job's model at the checkpoint that validated best, with a model card that shows how to load it.
 
         If the request named no model and training has not matched the baseline, a cheap scikit-learn model, the export
@@ -35,6 +35,8 @@ class Job(EscrowHandle["Job"]):
         Args:
             out: A folder to create, or a .safetensors file for the weights alone.
             step: The optimizer steps of a kept checkpoint, which is exported whatever the baseline scores. See `curve`.
+            full_ngrams: Whether a speech model also gets the n-grams that only one clip has. It then makes slightly
+                fewer errors, but whoever has the folder can read every transcript and written text from it.
 
         Raises:
             NoModelError: The job has no checkpoint, or none yet.
@@ -45,8 +47,8 @@ class Job(EscrowHandle["Job"]):
         from hydra_node.roles.sponsor.model_keeping import export_kept
 
         if kept := kept_instead_of_job(self._session, self.number):
-            return export_kept(self._session, kept, Path(out), step)
-        return export_model(self._session, self.number, Path(out), step)
+            return export_kept(self._session, kept, Path(out), step, full_ngrams=full_ngrams)
+        return export_model(self._session, self.number, Path(out), step, full_ngrams=full_ngrams)
 
     def curve(self) -> ValidationCurve:
         """Return the validation score of each checkpoint that this machine has measured so far, and the baseline's.

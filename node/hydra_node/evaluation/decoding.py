@@ -4,6 +4,7 @@ The transcripts come from the job's own training samples, so that any machine ca
 them has to be erased after a withdrawal. The network runs once on each clip, and only the search is repeated.
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from functools import cache
 from pathlib import Path
@@ -20,7 +21,7 @@ from hydra_node.events import report_stage
 from hydra_node.ipfs.atomic_files import atomic_write
 from hydra_node.models.exported.ctc_decoding import DECODING_FILE, NGRAMS_FILE, Ngrams, Recognizer
 from hydra_node.models.speech.exporting import DecodingSettings
-from hydra_node.models.speech.ngrams import MAX_CHARACTERS, arpa_lines
+from hydra_node.models.speech.ngrams import MAX_CHARACTERS, arpa_lines, counted_texts
 from hydra_node.system import filesystem
 
 _WEIGHTS = (0.1, 0.3, 0.45, 0.6, 0.8, 1.0)
@@ -29,10 +30,10 @@ _START = (2, 2)  # in both lists
 _MIN_CHARACTERS = 300  # with fewer, a choice would follow chance
 
 
-def read_transcripts(train: SampleSource, letters: str) -> set[str]:
-    """Return the different transcripts among a CTC job's training samples, in the model's `letters`."""
+def read_transcripts(train: SampleSource, letters: str) -> list[str]:
+    """Return the transcript of each of a CTC job's training samples, in the model's `letters`."""
     symbols = ["", *letters]
-    found: set[str] = set()
+    found = Counter[str]()
     for batch in train.batches(64):
         labels = batch.tensors["label"]
         if labels.ndim != 2 or labels.dtype.kind != "i" or not 0 <= labels.min() <= labels.max() < len(symbols):
@@ -40,11 +41,11 @@ def read_transcripts(train: SampleSource, letters: str) -> set[str]:
         found.update("".join(symbols[each] for each in row) for row in labels.tolist())
         if sum(map(len, found)) > MAX_CHARACTERS:
             break
-    return found
+    return list(found.elements())
 
 
 def choose_decoding(
-    recognizer: Recognizer, clips: Iterable[tuple[Any, str]], transcripts: set[str], written: Sequence[str]
+    recognizer: Recognizer, clips: Iterable[tuple[Any, str]], transcripts: Sequence[str], written: Sequence[str]
 ) -> tuple[Decoding, list[Prediction]]:
     """Return the way to decode that makes the fewest errors on some held-out clips, and its scored text for each.
 
@@ -82,19 +83,22 @@ def choose_decoding(
     errors = {"error_alone": alone, "error_with_transcripts": error_of(predictions)}
     uses_written = False
     if written:
-        larger = search([*transcripts, *written])
+        larger = search(counted_texts(transcripts, written))
         errors["error_with_written"] = error_of(larger[2])
         if uses_written := errors["error_with_written"] <= errors["error_with_transcripts"]:
             weight, bonus, predictions = larger
     return Decoding(weight=weight, bonus=bonus, uses_written=uses_written, **errors), predictions
 
 
-def write_ngrams(folder: Path, sentences: Sequence[str], decoding: Decoding | None) -> None:
-    """Count the n-grams of some `sentences` into an export's folder, atomically. Any `decoding` sets their weights."""
+def write_ngrams(folder: Path, sentences: Sequence[str], decoding: Decoding | None, *, is_full: bool = False) -> None:
+    """Count the n-grams of some `sentences` into an export's folder, atomically. Any `decoding` sets their weights.
+
+    Only with `is_full` does the file have the n-grams that a single sentence has, and so spells that sentence out.
+    """
     settings = msgspec.json.decode((folder / DECODING_FILE).read_bytes(), type=DecodingSettings)
     if any(sentences):
         with atomic_write(folder / NGRAMS_FILE) as file:
-            file.writelines(map(str.encode, arpa_lines(sentences, settings.letters)))
+            file.writelines(map(str.encode, arpa_lines(sentences, settings.letters, is_full=is_full)))
     else:
         filesystem.remove(folder / NGRAMS_FILE)
     if decoding:

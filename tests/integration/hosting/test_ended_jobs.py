@@ -92,6 +92,8 @@ def test_a_kept_model_counts_its_ngrams_anew_after_a_withdrawal(group, tmp_path,
     assert (folder / "ngrams.arpa").read_bytes() == expected != ngrams
     job.export(tmp_path / "out")
     assert (tmp_path / "out/ngrams.arpa").read_bytes() == expected and not (tmp_path / "out/texts.json").exists()
+    job.export(tmp_path / "full", full_ngrams=True)
+    assert (tmp_path / "full/ngrams.arpa").read_bytes() == "".join(arpa_lines(rest, letters, is_full=True)).encode()
     (tmp_path / "new.wav").write_bytes(audio.encode(speak(9)))
     [draft] = owner.transcribe(tmp_path / "new.wav", model=job.number, out=tmp_path / "drafts", format="vtt")
     assert draft.read_text(encoding="utf-8").startswith("WEBVTT")

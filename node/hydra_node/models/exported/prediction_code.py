@@ -82,9 +82,10 @@ def predict(path):
 """
 _ONNX = """\
 The model writes only the letters of its training transcripts, without the punctuation around words. If the folder has
-`ngrams.arpa`, **that file reveals the transcripts and any written texts** from which it was counted. Delete it to share
-the model without them. `transformers.pipeline("automatic-speech-recognition", ".")` also runs the model on a clip of a
-second or more, but without the n-grams.
+`ngrams.arpa`, that file holds the words of any word lists, and the sequences of letters that several transcripts or
+written lines share. If its owner has asked for the full n-grams, it spells out all of those texts.
+`transformers.pipeline("automatic-speech-recognition", ".")` also runs the model on a clip of a second or more, but
+without the n-grams.
 
 For a small machine, convert the model once to [ONNX Runtime](https://onnxruntime.ai), with weights in 8 bits. Run this
 in its folder, after the code above:

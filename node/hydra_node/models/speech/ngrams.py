@@ -2,12 +2,15 @@
 
 A space stands before and after each sentence, in place of the usual symbols for its start and end. Word lists then
 count like sentences, and so do the pieces into which a long recording is cut.
+
+Overlapping n-grams can be joined into their sentence again, so a model leaves out those that only one text has. That
+holds for every length above one letter, since short n-grams are unique too if a name is rare or the texts are few.
 """
 
 import math
 import unicodedata
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
 
 from hydra_node.models.exported.ctc_decoding import SPACE
@@ -19,34 +22,55 @@ _ORDERS = {100: 7, 600: 5}  # by the most letters of an alphabet and of a syllab
 _ORDER_OF_CHARACTERS = 3
 _NEVER = -99
 _CLOSED_CHARACTERS, _CLOSED_DISCOUNT = 500, 0.02
+_UNSPACED_WORD = 4  # characters. In a script without spaces, a longer line may be a sentence
+_MIN_TEXTS = 2  # that must have an n-gram
 
 
-def arpa_lines(sentences: Iterable[str], letters: str) -> Iterator[str]:
+def counted_texts(transcripts: Iterable[str], written: Iterable[str]) -> list[str]:
+    """Return the `sentences` for `arpa_lines`, given each clip's transcript and the lines of some written texts.
+
+    A written line that is a single word is listed twice, so that its n-grams stay. A word list spells out no sentence,
+    and has each word only once.
+    """
+    lines = list(written)
+    return [*transcripts, *lines, *filter(_is_word, lines)]
+
+
+def _is_word(line: str) -> bool:
+    return " " not in line and (len(line) <= _UNSPACED_WORD or not any(map(is_unspaced, line)))
+
+
+def arpa_lines(sentences: Iterable[str], letters: str, *, is_full: bool = False) -> Iterator[str]:
     """Yield the lines of an ARPA file with the n-grams of some `sentences`, which consist of a model's `letters`.
 
     A sentence that many people have read counts once. So few sentences that they cannot teach a language, such as the
     ten digits, are taken for all that will be said, and leave little probability to other words.
+
+    Unless `is_full` is set, the file has only the n-grams that several `sentences` have. Here, each copy counts.
     """
-    distinct = {f" {each} " for each in sentences if each}
+    distinct = Counter(f" {each} " for each in sentences if each)
     estimate = partial(_contexts, is_closed=sum(map(len, distinct)) < _CLOSED_CHARACTERS)
     order = next((each for size, each in _ORDERS.items() if len(letters) <= size), _ORDER_OF_CHARACTERS)
     counts = _count(distinct, order)
     counts[0].update(dict.fromkeys(letters, 0))
-    counts = list(filter(None, counts))
+    kept: list[Collection[str]] = [counts[0]]
+    kept += counts[1:] if is_full else (_shared_ngrams(distinct, size) for size in range(2, order + 1))
+    kept = list(filter(None, kept))
     yield "\\data\\\n"
-    yield from (f"ngram {size}={len(each) + 3 * (size == 1)}\n" for size, each in enumerate(counts, 1))
+    yield from (f"ngram {size}={len(each) + 3 * (size == 1)}\n" for size, each in enumerate(kept, 1))
 
     lower = {"": 1 / len(letters)}
-    discount, totals, backoffs = estimate(counts[0])
-    for size, level in enumerate(counts, 1):
+    discount, totals, backoffs = estimate(counts[0], kept[0])
+    for size, ngrams in enumerate(kept, 1):
+        level = counts[size - 1]
         yield f"\n\\{size}-grams:\n"
         if size == 1:
             yield from (f"{_NEVER}\t{name}\t0\n" for name in ("<unk>", "<s>", "</s>"))
         lower = {
-            ngram: max(count - discount, 0) / totals[ngram[:-1]] + backoffs[ngram[:-1]] * lower[ngram[1:]]
-            for ngram, count in level.items()
+            ngram: max(level[ngram] - discount, 0) / totals[ngram[:-1]] + backoffs[ngram[:-1]] * lower[ngram[1:]]
+            for ngram in ngrams
         }
-        discount, totals, backoffs = estimate(counts[size] if size < len(counts) else Counter())
+        discount, totals, backoffs = estimate(counts[size], kept[size]) if size < len(kept) else estimate(Counter(), ())
         for ngram in sorted(lower):
             backoff = f"\t{math.log10(backoffs[ngram]):.3f}" if ngram in backoffs else ""
             yield f"{math.log10(lower[ngram]):.3f}\t{' '.join(ngram.replace(' ', SPACE))}{backoff}\n"
@@ -63,16 +87,35 @@ def _count(sentences: Collection[str], order: int) -> list[Counter[str]]:
     return counts
 
 
-def _contexts(counts: Counter[str], *, is_closed: bool) -> tuple[float, Counter[str], dict[str, float]]:
-    """Return the discount for some n-grams, and for each of their contexts its total count and its backoff weight."""
+def _shared_ngrams(copies: Mapping[str, int], size: int) -> set[str]:
+    """Return the n-grams of `size` letters that several texts have, given the number of `copies` of each text."""
+    texts_with = Counter[str]()
+    for text, count in copies.items():
+        ngrams = {text[end - size : end] for end in range(size, len(text) + 1)}
+        for _ in range(min(count, _MIN_TEXTS)):
+            texts_with.update(ngrams)
+    return {ngram for ngram, count in texts_with.items() if count >= _MIN_TEXTS}
+
+
+def _contexts(
+    counts: Counter[str], kept: Iterable[str], *, is_closed: bool
+) -> tuple[float, Counter[str], dict[str, float]]:
+    """Return the discount for some n-grams, and for each of their contexts its total count and its backoff weight.
+
+    The whole count of an n-gram that is not `kept` goes to the backoff. A context without any kept one has no weight.
+    """
     frequencies = Counter(counts.values())
     discount = min(0.95, max(0.5, frequencies[1] / max(1, frequencies[1] + 2 * frequencies[2])))
     discount = _CLOSED_DISCOUNT if is_closed else discount
     totals = Counter[str]()
     for ngram, count in counts.items():
         totals[ngram[:-1]] += count
-    kinds = Counter(ngram[:-1] for ngram, count in counts.items() if count)
-    return discount, totals, {context: discount * kinds[context] / total for context, total in totals.items()}
+    kinds, kept_totals = Counter[str](), Counter[str]()
+    for ngram in filter(counts.__getitem__, kept):
+        kinds[ngram[:-1]] += 1
+        kept_totals[ngram[:-1]] += counts[ngram]
+    freed = {context: discount * kinds[context] + totals[context] - total for context, total in kept_totals.items()}
+    return discount, totals, {context: count / totals[context] for context, count in freed.items()}
 
 
 def without_sentences(texts: Iterable[str], held_out: Collection[str]) -> list[str]:

@@ -69,7 +69,7 @@ def spell_texts(
         lines = without_sentences(map(spelling.spell, cased.splitlines()), unseen)
         parts = [part for line in lines for part in _known_parts(line, foreign)]
         total, usable = (sum(len(each) - each.count(" ") for each in group) for group in (lines, parts))
-        note(f"{name}: {usable:,} letters of written text; the model's n-grams will reveal them")
+        note(f"{name}: {usable:,} letters of written text")
         if usable < (1 - _NOTABLE_SHARE) * total:
             unknown = abbreviate(list(dict.fromkeys(foreign.findall("".join(lines)))))
             note(f"WARNING: {1 - usable / total:.0%} of {name} has letters that no transcript has, such as {unknown}")

@@ -15,13 +15,14 @@ from hydra_node.evaluation import speakers
 from hydra_node.evaluation.validation_text import describe_assessment, describe_results
 from hydra_node.events import Listener, ModelExported
 from hydra_node.ipfs.atomic_files import atomic_create
+from hydra_node.models.exported.ctc_decoding import NGRAMS_FILE
 from hydra_node.models.exported.script import SCRIPT_FILE, script_command
 from hydra_node.models.recipe import WEIGHTS_FILE
 from hydra_node.roles.participant.own_host import own_collections
 from hydra_node.roles.sponsor.jobs import export
 from hydra_node.roles.sponsor.jobs.candidates import ExportCandidates, open_candidates
 from hydra_node.roles.sponsor.jobs.kept_models import RECORD_FILE, KeptModel, load_kept_model, model_folder
-from hydra_node.roles.sponsor.jobs.kept_texts import TEXTS_FILE
+from hydra_node.roles.sponsor.jobs.kept_texts import TEXTS_FILE, KeptTexts, count_ngrams, load_texts
 from hydra_node.roles.sponsor.jobs.records import save_record
 from hydra_node.roles.sponsor.jobs.trained_model import find_model
 from hydra_node.session.node import WalletNode
@@ -68,6 +69,7 @@ def save_kept(home: Path, candidates: ExportCandidates, ended_at: int) -> None:
         is_final=trained.is_final,
         metrics=export.exported_metrics(trained, assessment),
         assessment=assessment,
+        has_full_ngrams=False,
     )
     # The draft is on the same disk as its target, but in a folder that no backup reads.
     draft = filesystem.private_directory(home / HOST_FOLDER / "run") / "model"
@@ -87,11 +89,14 @@ def save_kept(home: Path, candidates: ExportCandidates, ended_at: int) -> None:
         filesystem.sync_directory(target.parent)
 
 
-def export_kept(session: Session, kept: KeptModel, path: Path, step: int | None) -> ModelExported:
+def export_kept(
+    session: Session, kept: KeptModel, path: Path, step: int | None, *, full_ngrams: bool = False
+) -> ModelExported:
     """Copy a kept model to `path`, and report and return the event. See `Job.export` for the arguments.
 
     Raises:
-        InvalidOptionError: The request is for another checkpoint than the one that is kept.
+        InvalidOptionError: The request is for another checkpoint than the one that is kept, or for full n-grams
+            whose texts are gone.
     """
     export.check_destination(path)
     wants_trained = step is not None or export.is_weights_file(path)
@@ -107,6 +112,10 @@ def export_kept(session: Session, kept: KeptModel, path: Path, step: int | None)
             shutil.copyfile(source / WEIGHTS_FILE, temporary)
         else:
             shutil.copytree(source, temporary, ignore=shutil.ignore_patterns(RECORD_FILE, TEXTS_FILE))
+            if (source / NGRAMS_FILE).exists() and full_ngrams != kept.has_full_ngrams:
+                _change_ngrams(session, load_texts(source), temporary, is_full=full_ngrams)
+            elif full_ngrams and (texts := load_texts(source)):  # a withdrawal may have had them counted anew
+                count_ngrams(temporary, texts, is_full=True)
 
     assessment = kept.assessment and speakers.rename_in_assessment(kept.assessment, Pseudonyms(home).reveal)
     headline = f"{path}: the {'baseline' if kept.is_baseline else 'model'} of job {kept.number}, as the host keeps it"
@@ -117,3 +126,17 @@ def export_kept(session: Session, kept: KeptModel, path: Path, step: int | None)
     exported = ModelExported("\n".join(lines), kept.checkpoint, str(path), *figures, job=kept.number)
     session.report(exported)
     return exported
+
+
+def _change_ngrams(session: Session, texts: KeptTexts | None, folder: Path, *, is_full: bool) -> None:
+    """Give the copy of a kept model in `folder` its full n-grams in place of the default ones, or the reverse."""
+    if texts:
+        count_ngrams(folder, texts, is_full=is_full)
+    elif is_full:
+        raise InvalidOptionError("the host no longer has this model's transcripts", remedy="omit --full-ngrams")
+    else:
+        filesystem.remove(folder / NGRAMS_FILE)
+        session.note(
+            "warning: the export lacks this model's n-grams, which spell out its transcripts, and so makes more errors;"
+            " to include them, run `job export` with --full-ngrams"
+        )

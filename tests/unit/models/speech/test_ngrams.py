@@ -11,15 +11,17 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.models.exported.ctc_decoding import Ngrams, beam_search
 from hydra_node.models.speech import written_texts
-from hydra_node.models.speech.ngrams import arpa_lines, without_sentences
+from hydra_node.models.speech.ngrams import arpa_lines, counted_texts, without_sentences
 
 LETTERS = " abnω"
 SENTENCES = ["banana ban", "a nab", "abba", "a"]
 
 
 @pytest.mark.parametrize("context", ["", " ", " ban", "anana ", "bbbbbb", "ω"])
-def test_the_next_letters_probabilities_sum_to_one(context):
-    ngrams = Ngrams(arpa_lines(SENTENCES, LETTERS))
+@pytest.mark.parametrize("is_full", [False, True])
+@pytest.mark.parametrize("sentences", [SENTENCES, ["banana"], [*SENTENCES, "banana ban"]])
+def test_the_next_letters_probabilities_sum_to_one(context, sentences, is_full):
+    ngrams = Ngrams(arpa_lines(sentences, LETTERS, is_full=is_full))
     assert sum(10 ** ngrams.log10(context + letter) for letter in LETTERS) == pytest.approx(1, abs=0.005)
 
 
@@ -29,12 +31,33 @@ def test_a_few_words_are_taken_for_all_that_will_be_said():
     heard[range(4), [2, 3, 0, 3]] = 0.99  # "abb", but the last "a" is only faintly heard
     heard = np.concatenate([heard, [[0.99, 0, 0.01, 0, 0]]])
     many = [" ".join(words) for words in itertools.product(["abba", "ab", "nabb", "ba"], repeat=3)]
-    found = [beam_search(heard, symbols, Ngrams(arpa_lines(each, LETTERS)), 0.45, 1) for each in (SENTENCES, many)]
+    found = [beam_search(heard, symbols, Ngrams(arpa_lines(each, LETTERS)), 0.45, 1) for each in (2 * SENTENCES, many)]
     assert found == ["abba", "abb"]
 
 
 def test_a_sentence_that_many_have_read_counts_once():
-    assert list(arpa_lines(SENTENCES + SENTENCES[:1] * 30, LETTERS)) == list(arpa_lines(SENTENCES, LETTERS))
+    often, twice = (SENTENCES + SENTENCES[:1] * copies for copies in (30, 1))
+    assert list(arpa_lines(often, LETTERS)) == list(arpa_lines(twice, LETTERS))
+    assert list(arpa_lines(often, LETTERS, is_full=True)) == list(arpa_lines(SENTENCES, LETTERS, is_full=True))
+
+
+@pytest.mark.parametrize("size", [12, 300, 1000])  # an alphabet, a syllabary and characters
+@pytest.mark.parametrize("others", [0, 3, 300])
+def test_no_ngram_is_that_of_a_single_clip(size, others):
+    letters, random = " " + "".join(chr(0x4E00 + each) for each in range(size)), np.random.default_rng(0)
+    private, read_twice, *rest = ("".join(random.choice(list(letters[:13]), 20)).strip() for _ in range(2 + others))
+    clips = [f"{private} {private}", read_twice, read_twice, *rest]
+
+    found, full = (Ngrams(arpa_lines(clips, letters, is_full=each)).entries for each in (False, True))
+
+    shared = {ngram for ngram in full if len(ngram) == 1 or sum(ngram in f" {each} " for each in clips) > 1}
+    assert found.keys() == shared < full.keys()
+
+
+def test_a_word_list_keeps_its_words_and_a_written_sentence_is_treated_like_a_clip():
+    written = ["banana", "ab nω", "我们", "他有艾滋病"]
+    found = Ngrams(arpa_lines(counted_texts(["ωω"], written), LETTERS + "我们他有艾滋病")).entries
+    assert {" banana", "banana ", " 我们 "} <= found.keys() and not {"ab", " n", "艾滋", "ωω"} & found.keys()
 
 
 @pytest.mark.parametrize("seed", range(8))

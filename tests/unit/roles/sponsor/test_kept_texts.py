@@ -11,7 +11,7 @@ ADA, BOLA = RowOrigin("net", 1), RowOrigin("net", 2)
 
 def test_only_what_nobody_else_has_said_is_forgotten(tmp_path):
     DecodingSettings(letters=" abc", clip_lengths={"usual_seconds": 1, "longest_seconds": 2}, weight=0.8).save(tmp_path)
-    texts = KeptTexts(Lineage.of((), [ADA, ADA, BOLA]), ["ccc", "ab", "ab"], ())
+    texts = KeptTexts(Lineage.of((), [ADA, ADA, ADA, BOLA, BOLA]), ["ccc", "ccc", "ab", "ab", "ab"], ())
     write_ngrams(tmp_path, texts.transcripts, None)
     save_record(tmp_path / TEXTS_FILE, texts)
     assert "c c c" in (tmp_path / "ngrams.arpa").read_text(encoding="utf-8")
@@ -20,7 +20,7 @@ def test_only_what_nobody_else_has_said_is_forgotten(tmp_path):
 
     assert not [file for file in tmp_path.iterdir() if b"cc" in file.read_bytes().replace(b" ", b"")]
     assert "a b" in (tmp_path / "ngrams.arpa").read_text(encoding="utf-8")
-    assert load_texts(tmp_path).transcripts == ["ab"] and "0.8" in (tmp_path / "decoding.json").read_text()
+    assert load_texts(tmp_path).transcripts == ["ab", "ab"] and "0.8" in (tmp_path / "decoding.json").read_text()
 
     forget_withdrawn(tmp_path, lambda lineage: lineage.origins)
     assert not (tmp_path / "ngrams.arpa").exists()

@@ -155,6 +155,9 @@ def export(
     step: Annotated[
         int | None, typer.Option(min=0, help="Take this step's checkpoint instead of the best model.")
     ] = None,
+    full_ngrams: Annotated[
+        bool, typer.Option("--full-ngrams", help="For speech, keep the n-grams that spell out single transcripts.")
+    ] = False,
     *,
     client: Client,
 ) -> None:
@@ -166,7 +169,7 @@ def export(
 
     Example: hydra-node job export 2 --out my-model/
     """
-    Job(client.session, number).export(out, step=step)
+    Job(client.session, number).export(out, step=step, full_ngrams=full_ngrams)
 
 
 def evaluate(

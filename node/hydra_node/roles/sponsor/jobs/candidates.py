@@ -26,6 +26,7 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported.baseline_model import BASELINE_FILE, BaselineMethod, BaselineModel
+from hydra_node.models.exported.ctc_decoding import NGRAMS_FILE
 from hydra_node.models.recipe import (
     ADAPTER_FOLDER,
     RECIPE_FILE,
@@ -37,6 +38,7 @@ from hydra_node.models.recipe import (
 from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.models.speech import recognizers
 from hydra_node.models.speech.alphabet import Spelling
+from hydra_node.models.speech.ngrams import counted_texts
 from hydra_node.roles.sponsor.jobs import records
 from hydra_node.roles.sponsor.jobs.kept_models import load_kept_model, model_folder
 from hydra_node.roles.sponsor.jobs.kept_texts import KeptTexts, load_texts
@@ -90,8 +92,15 @@ class ExportCandidates:
         if self._speech and self._speech.uses_ngrams:
             from hydra_node.evaluation.decoding import write_ngrams
 
-            write_ngrams(folder, [*self._transcripts, *self._written], self._decoding)
+            write_ngrams(folder, counted_texts(self._transcripts, self._written), self._decoding)
         return folder
+
+    def write_full_ngrams(self, folder: Path) -> None:
+        """Replace any n-grams of the chosen model's export in `folder` by the full ones, which reveal its texts."""
+        if (folder / NGRAMS_FILE).exists():
+            from hydra_node.evaluation.decoding import write_ngrams
+
+            write_ngrams(folder, [*self._transcripts, *self._written], None, is_full=True)
 
     @property
     def _decoding(self) -> Decoding | None:
@@ -103,16 +112,19 @@ class ExportCandidates:
         return self._validation.written if not self._decoding or self._decoding.uses_written else ()
 
     def texts_by_origin(self) -> KeptTexts | None:
-        """Return the texts of the exported n-grams with their submissions, or None if nobody can withdraw any."""
+        """Return the texts of the exported n-grams with their submissions, or None if those are unknown."""
         if not (self._speech and self._speech.uses_ngrams) or self.exports_baseline:
             return None
         data, held_out = self._dataset_if_available
-        if data is None or not data.lineage.origins:
+        if data is None:
             return None
+        if not data.lineage.origins:
+            return KeptTexts(data.lineage, self._transcripts, self._written)
         [column] = with_role(data.columns, "completion")
         rows = zip((row[column.name] or "" for row in data), data.lineage.row_origins(), strict=False)
         texts, origins = zip(*(each for index, each in enumerate(rows) if index not in held_out), strict=True)
-        spelled = [each if each in self._transcripts else "" for each in map(Spelling.of(texts).spell, texts)]
+        trained_on = set(self._transcripts)
+        spelled = [each if each in trained_on else "" for each in map(Spelling.of(texts).spell, texts)]
         return KeptTexts(Lineage.of((), origins), spelled, self._written)
 
     @cached_property
@@ -133,22 +145,22 @@ class ExportCandidates:
         return self._speech.free_model(is_default=self._validation.may_export_baseline) if self._speech else ""
 
     @cached_property
-    def _transcripts(self) -> set[str]:
-        """The transcripts that a model with an n-gram model was trained on, as far as they have not been erased."""
+    def _transcripts(self) -> list[str]:
+        """The transcript of each clip that a model with n-grams was trained on, as far as it has not been erased."""
         from hydra_node.evaluation.decoding import read_transcripts
 
         home, number = self.home, self.trained.job_id
         if home and number and (texts := load_texts(model_folder(home, number))):
             kept = load_kept_model(home, number)
             if kept and kept.spec_hash == self.trained.spec.digest():
-                return set(texts.transcripts)
+                return texts.transcripts
         assert isinstance(self.recipe, TransformersRecipe) and self.recipe.ctc
         try:
             train, _ = open_samples(self.ipfs, self.program).split(self.program.spec)
             return read_transcripts(train, self.recipe.ctc.letters)
         except (StorageError, KeyError) as error:
             _log.warning("the export lacks the n-grams of its transcripts, and so makes more errors: %s", error)
-            return set()
+            return []
 
     @property
     def chosen_recipe(self) -> Recipe:
@@ -174,7 +186,7 @@ class ExportCandidates:
                 from hydra_node.evaluation.decoding import write_ngrams
 
                 # An earlier job's model has n-grams too. Without any, it would lose to a job that has learned nothing.
-                write_ngrams(folder, [*self._transcripts, *self._validation.written], None)
+                write_ngrams(folder, counted_texts(self._transcripts, self._validation.written), None)
             return folder
         needs_pretrained_model = validation.baseline.method == BaselineMethod.EMBEDDINGS
         folder = self._save("free", self.program.read_parameters() if needs_pretrained_model else None)

@@ -46,7 +46,7 @@ from hydra_node.system.filesystem import write_private
 from hydra_node.system.options import require_type
 from hydra_node.system.terminal import pluralize
 
-_NO_PART_OF_THE_JOB = {"test": None, "group_by": (), "early_stopping": True, "details": False}
+_NO_PART_OF_THE_JOB = {"test": None, "group_by": (), "early_stopping": True, "details": False, "full_ngrams": False}
 """The fields of a request that must not escrow a second reward when they change, with their defaults."""
 
 
@@ -67,7 +67,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
     request = replace(request, trainers=inputs.trainers)
     chain = session.signer
     session.report(Busy("looking for an equal job"))  # which reads all of the data
-    exporter = ModelExporter(session, out) if wait else None
+    exporter = ModelExporter(session, out, request.full_ngrams) if wait else None
 
     with temporary_store() as store:
         # 1. Look for the job of an equal request. Planning takes long, but only a plan tells modules apart.

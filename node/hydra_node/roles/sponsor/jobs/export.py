@@ -43,16 +43,21 @@ if TYPE_CHECKING:
 CARD_FILE = "README.md"
 
 
-async def write_model(candidates: ExportCandidates, path: Path, outcome: Outcome | None) -> None:
+async def write_model(
+    candidates: ExportCandidates, path: Path, outcome: Outcome | None, *, full_ngrams: bool = False
+) -> None:
     """Atomically create `path`: a .safetensors file with the trained weights, or else a folder with the chosen model.
 
     A folder's model card includes `outcome`, the model's results on a test set, if there are any.
+    With `full_ngrams`, a speech model's n-grams spell out all of its texts.
     """
     with atomic_create(path) as temporary:
         if is_weights_file(path):
             await asyncio.to_thread(lambda: shutil.copyfile(candidates.trained_folder / WEIGHTS_FILE, temporary))
         else:
             await asyncio.to_thread(write_folder, candidates, temporary, outcome)
+            if full_ngrams:
+                await asyncio.to_thread(candidates.write_full_ngrams, temporary)
 
 
 def flush(out: Path) -> None:
@@ -163,7 +168,9 @@ def check_destination(path: Path) -> None:
     require_absent(path)
 
 
-def export_model(session: Session, number: int, path: Path, step: int | None = None) -> ModelExported:
+def export_model(
+    session: Session, number: int, path: Path, step: int | None = None, *, full_ngrams: bool = False
+) -> ModelExported:
     """Download a paid job's best model, or its checkpoint of `step`, and save it at `path`. See `Job.export`."""
     check_destination(path)
     client = session.reader
@@ -175,12 +182,14 @@ def export_model(session: Session, number: int, path: Path, step: int | None = N
             trained = await find_model(session, host.ipfs, number, report, step)
             wants_trained = step is not None or is_weights_file(path)
             with open_candidates(host.ipfs, trained, session.config.home, wants_trained=wants_trained) as candidates:
-                return await export_found(session, candidates, path, report)
+                return await export_found(session, candidates, path, report, full_ngrams=full_ngrams)
 
     return session.run(download)
 
 
-async def export_found(session: Session, candidates: ExportCandidates, path: Path, report: Listener) -> ModelExported:
+async def export_found(
+    session: Session, candidates: ExportCandidates, path: Path, report: Listener, *, full_ngrams: bool = False
+) -> ModelExported:
     """Save the model that `candidates` chooses for a paid job at `path`, and report and return the event.
 
     The model card includes the latest results on a test set, if this machine has any.
@@ -191,7 +200,7 @@ async def export_found(session: Session, candidates: ExportCandidates, path: Pat
     home = session.config.home
     with settlements.explain_missing_result(session.reader.history, number, f"the model of job {number}"):
         outcome = await asyncio.to_thread(load_outcome, home, candidates)
-        await write_model(candidates, path, outcome)
+        await write_model(candidates, path, outcome, full_ngrams=full_ngrams)
 
     lines = [outcome_text.headline(outcome)] if outcome else []
     exported = describe_export(trained, candidates.assessment, path, *lines)

@@ -143,10 +143,12 @@ class ModelExporter:
     Attributes:
         session: The sponsor's session.
         out: Where to save the model. With None, nothing is saved.
+        full_ngrams: Whether a speech model gets the n-grams that only one clip has.
     """
 
     session: Session
     out: Path | None = None
+    full_ngrams: bool = False
     _exported: ModelExported | None = field(default=None, init=False)
     _card: bytes | None = field(default=None, init=False)
 
@@ -168,7 +170,9 @@ class ModelExporter:
         home = self.session.config.home
         trained = await find_model(self.session, ipfs, number, report)
         with open_candidates(ipfs, trained, home, wants_trained=export.is_weights_file(self.out)) as candidates:
-            self._exported = await export.export_found(self.session, candidates, self.out, report)
+            self._exported = await export.export_found(
+                self.session, candidates, self.out, report, full_ngrams=self.full_ngrams
+            )
         self._card = _read_card(self.out)
         if not trained.is_final:
             report(Note("you can use the model now; this command stays only until the job is settled"))

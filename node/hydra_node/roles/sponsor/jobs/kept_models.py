@@ -33,6 +33,7 @@ class KeptModel(msgspec.Struct, frozen=True, kw_only=True):
         is_final: Whether the job's result has confirmed those steps.
         metrics: The scores on the held-out rows "before" and "after" training.
         assessment: The comparison with the baseline, which also says whether the folder holds the baseline instead.
+        has_full_ngrams: Whether any n-grams in the folder may spell out single clips, as those of Hydra 0.7 do.
     """
 
     number: int
@@ -45,6 +46,7 @@ class KeptModel(msgspec.Struct, frozen=True, kw_only=True):
     is_final: bool
     metrics: Metrics
     assessment: Assessment | None
+    has_full_ngrams: bool = True
 
     @property
     def is_baseline(self) -> bool:

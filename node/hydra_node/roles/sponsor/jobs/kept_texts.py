@@ -1,6 +1,6 @@
 """Keep the texts of a kept speech model's n-grams beside it, so that a withdrawn transcript can be counted out again.
 
-A network's weights cannot forget a recording. But an n-gram model spells out its texts, and is quickly counted anew.
+A network's weights cannot forget a recording. But n-grams are pieces of the texts, and are quickly counted anew.
 """
 
 from collections.abc import Callable, Container
@@ -41,11 +41,12 @@ def load_texts(folder: Path) -> KeptTexts | None:
     return load_record(folder / TEXTS_FILE, KeptTexts)
 
 
-def count_ngrams(folder: Path, texts: KeptTexts) -> None:
-    """Replace the n-grams of the kept model in `folder` by those of `texts`. Without any text, it has none."""
+def count_ngrams(folder: Path, texts: KeptTexts, *, is_full: bool = False) -> None:
+    """Replace the n-grams of the model in `folder` by those of `texts`, as `write_ngrams` counts them."""
     from hydra_node.evaluation.decoding import write_ngrams
+    from hydra_node.models.speech.ngrams import counted_texts
 
-    write_ngrams(folder, [*texts.transcripts, *texts.written], decoding=None)
+    write_ngrams(folder, counted_texts(texts.transcripts, texts.written), decoding=None, is_full=is_full)
 
 
 def forget_withdrawn(folder: Path, find_withdrawn: Callable[[Lineage], set[RowOrigin]]) -> None:

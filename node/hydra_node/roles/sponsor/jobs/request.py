@@ -99,6 +99,8 @@ class JobRequest(Options):
 
     It has no effect without held-out rows.
     """
+    full_ngrams: bool = False
+    """Give the exported speech model the n-grams that only one clip has too. They spell out every transcript."""
     details: Annotated[bool, Flag(in_file=False)] = False
     """Show the whole plan, with its steps, traffic, audits and limits."""
     trainers: Annotated[Sequence[str], Flag("--trainer")] = ()
