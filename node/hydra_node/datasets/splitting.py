@@ -69,6 +69,7 @@ class Split:
         caveat: What limits the meaning of a validation score, as a clause for the sponsor. Usually empty.
         speakers: For speech, the number of held-out speakers, of whom no recording is trained on.
         speaker_names: For speech, the speaker of each row of the dataset, or "" where that is unknown.
+        left_out: The number of rows that a job has taken out of both parts, because their labels are extreme.
     """
 
     keys: Keys
@@ -77,6 +78,7 @@ class Split:
     caveat: str = ""
     speakers: int = 0
     speaker_names: Sequence[str] = ()
+    left_out: int = 0
 
 
 class _Speech(NamedTuple):
@@ -180,7 +182,7 @@ def describe_split(split: Split, scored: int) -> list[str]:
     lines = []
     if unscored := len(split.validation) - scored:
         lines.append(f"to save time, {unscored:,} of the {len(split.validation):,} held-out rows are not scored")
-    if unused := len(split.keys) - len(split.training) - len(split.validation):
+    if unused := len(split.keys) - len(split.training) - len(split.validation) - split.left_out:
         lines.append(
             f"not training on {pluralize(unused, 'recording')} that share a speaker or a sentence with the held-out "
             "ones; --validation-split 0 trains on everything"

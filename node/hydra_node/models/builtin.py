@@ -30,6 +30,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.draft import Draft, classification_loss, count_trainable
 from hydra_node.models.estimates import ROWS_PER_CLASS, RowSample, SampleCounts, job_schedule
 from hydra_node.models.exported.weights import CNN_CHANNELS, MAX_FEATURES, MLP_WIDTH, count_outputs, read_network
+from hydra_node.models.extreme_numbers import with_usual_scales, without_extreme_labels
 from hydra_node.models.hyperparameters import FROM_SCRATCH, mlp_defaults, scored_rows, table_defaults
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.recipe import NetworkRecipe, SmallModel
@@ -129,6 +130,7 @@ def draft(
     image_defaults = mlp_defaults(math.prod(shape)) if network is SmallModel.MLP else FROM_SCRATCH
     defaults = table_defaults(len(data)) if is_table else image_defaults
     split = split_dataset(data, options.validation_split)
+    used, split = without_extreme_labels(data, with_usual_scales(data, data.used_columns()), split, note)
     scored = split.validation[: scored_rows(options, defaults)]
     for line in describe_split(split, len(scored)):
         note(line)
@@ -137,7 +139,7 @@ def draft(
     if chosen.is_partial:
         note(chosen.describe())
     with open_spool() as spool:
-        for index, sample in _encode_rows(data, np.union1d(chosen.training, chosen.held_out), shape):
+        for index, sample in _encode_rows(data, used, np.union1d(chosen.training, chosen.held_out), shape):
             spool.add(index, [sample])
         ordered = spool.arrange(chosen.held_out, options.seed)
         lineage = data.lineage.for_samples()
@@ -149,12 +151,12 @@ def draft(
             features, labels = _sample_training(sharded.open_dataset(ipfs, dataset), ordered.held_out, options.seed)
             one_hot = one_hot_ranges(data.used_columns())
             module, trees = build_table_network(features, labels, one_hot, outputs=outputs, rows=len(split.training))
-            recipe = NetworkRecipe(network, data.used_columns(), module.layout)
+            recipe = NetworkRecipe(network, used, module.layout)
             if trees and not (options.lr or options.steps or options.epochs):
                 defaults = table_defaults(len(data), trees.estimate_signal(features, labels))
         else:
             module = build(network, shape, outputs)
-            recipe = NetworkRecipe(network, data.used_columns())
+            recipe = NetworkRecipe(network, used)
     stored = SampleCounts(len(ordered.rows) - ordered.held_out, ordered.held_out)
     job = chosen.extrapolate(stored)
     return Draft(
@@ -186,9 +188,11 @@ def _check_request(network: SmallModel, data: sharded.DatasetReader, options: Tr
         raise InvalidRequestError(f"a row has {features:,} features", expected=f"at most {MAX_FEATURES:,}")
 
 
-def _encode_rows(data: sharded.DatasetReader, chosen: Indices, shape: tuple[int, ...]) -> Iterator[tuple[int, Row]]:
+def _encode_rows(
+    data: sharded.DatasetReader, columns: Sequence[Column], chosen: Indices, shape: tuple[int, ...]
+) -> Iterator[tuple[int, Row]]:
     """Yield the index and the sample of each `chosen` row, whose features have the given `shape`."""
-    inputs = with_role(data.used_columns(), "input")
+    inputs = with_role(columns, "input")
     label_name = with_role(data.columns, "label")[0].name
     step = max(1, min(4096, _READ_VALUES // math.prod(shape)))
     for start in range(0, len(chosen), step):

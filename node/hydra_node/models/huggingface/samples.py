@@ -21,6 +21,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.draft import Draft, count_trainable, store_samples
 from hydra_node.models.estimates import RowSample, SampleCounts, job_schedule
 from hydra_node.models.exported import data_terms
+from hydra_node.models.extreme_numbers import without_extreme_labels
 from hydra_node.models.huggingface.readability import ReadabilityCheck
 from hydra_node.models.huggingface.tasks import target_slots
 from hydra_node.models.huggingface.tasks.preprocessor import Preprocessor, UnusableRowError
@@ -119,6 +120,7 @@ def store_rows(
     """
     options, note = preprocessor.options, preprocessor.note
     split = split_dataset(data, options.validation_split, pseudonyms)
+    preprocessor.columns, split = without_extreme_labels(data, preprocessor.columns, split, note)
     scored = split.validation[: scored_rows(options, defaults)]
     for line in describe_split(split, len(scored)):
         note(line)
