@@ -2,7 +2,7 @@
 
 import pytest
 
-from hydra_node.dashboard.searching import matcher, searchable
+from hydra_node.web.searching import matcher, searchable
 
 
 @pytest.mark.parametrize(

@@ -127,7 +127,7 @@ def _shallow(value: Any, written: str = "") -> Any:
     """
     if written and written.count("[") + written.count("{") <= MAX_JSON_DEPTH:
         return value
-    level = [[value]]
+    level: list[Any] = [[value]]
     for _ in range(MAX_JSON_DEPTH + 1):
         inner = chain.from_iterable(each.values() if isinstance(each, dict) else each for each in level)
         level = [each for each in inner if isinstance(each, (dict, list))]
