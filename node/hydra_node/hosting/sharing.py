@@ -20,6 +20,10 @@ from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 _FILE = "shared-model.json"
 
 
+class ModelNotKeptError(HydraError):
+    """A host keeps no speech model of a job, although it may still come to."""
+
+
 class _Sharing(msgspec.Struct):
     job: int | None = None
 
@@ -55,7 +59,7 @@ def share(folder: HostFolder, job: int | None) -> None:
     """Share the model of a job in place of any other or, with None, none. Raises HydraError if it is not kept."""
     if job is not None and job not in speech_models(folder):
         remedy = "name a job on recordings, a few minutes after its last checks have ended"
-        raise HydraError(f"the host keeps no speech model of job {job}", remedy=remedy)
+        raise ModelNotKeptError(f"the host keeps no speech model of job {job}", remedy=remedy)
     save_record(folder.path / _FILE, _Sharing(job))
 
 

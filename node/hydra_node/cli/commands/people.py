@@ -7,6 +7,7 @@ import typer
 
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
+from hydra_node.errors import HydraError
 from hydra_node.hosting.network import HostedNetwork, PersonStatus
 
 NameArgument = Annotated[str, typer.Argument(help="The person's name or number.")]
@@ -88,7 +89,16 @@ def share_model(
     """
     if stop == (job is not None):
         raise typer.BadParameter("name either a job or --stop")
-    HostedNetwork(client).share_model(job)
+    from hydra_node.hosting import sharing
+
+    try:
+        HostedNetwork(client).share_model(job)
+    except sharing.ModelNotKeptError:
+        history = client.session.reader.history
+        history.refresh()
+        if job and (wait := sharing.describe_wait(history, client.config.home, client.session.wallet_names(), job)):
+            raise HydraError(wait, remedy="repeat this command then") from None
+        raise
     output.event(
         "shared", f"people can now dictate to the model of job {job}" if job else "no model is shared", job=job
     )
