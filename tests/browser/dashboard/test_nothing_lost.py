@@ -155,6 +155,13 @@ def test_a_sentence_is_found_without_accents_and_keeps_its_typed_correction(orga
     expect(page.locator("#sentences [name=typed]")).to_have_value("")
 
 
+def test_the_words_of_a_new_collection_outlast_a_reload(organizer: Organizer) -> None:
+    organizer.go("Collect")
+    organizer.page.get_by_label("What people agree to").fill("Mo gbà.")
+    organizer.page.reload()
+    expect(organizer.page.get_by_label("What people agree to")).to_have_value("Mo gbà.")
+
+
 def test_each_row_of_a_table_gets_its_answer(organizer: Organizer, tmp_path: Path) -> None:
     script = (
         """# python predict.py ROWS.csv\nprint("label,p(Oak),p(Birch)" + "\\nOak,0.9,0.1" * 343 + "\\nBirch,0.2,0.8")"""

@@ -7,9 +7,13 @@ import { count, duration, hours } from "./format.js";
 import { campaignList } from "./overview.js";
 import { button, progress, showFieldsets, showFormTask, startOnSubmit } from "./tasks.js";
 import { progressBar } from "./training.js";
+import { forgetTyped, keepTyped } from "./typed.js";
 
 const form = at("collect");
+const TYPED_FIELDS = ["title", "instructions", "consent"];
 let isAwaitingCampaign = false;
+
+for (const name of TYPED_FIELDS) keepTyped(form.elements[name], `collect/${name}`, form.elements[name].defaultValue);
 
 startOnSubmit(form, (_action, files) => files.length === 0 && "choose a file first");
 form.addEventListener("input", () => at("go-on")?.remove()); // it would start what the form said before
@@ -21,6 +25,7 @@ export function collect({ page, tasks }) {
   const task = tasks.collect;
   if (isAwaitingCampaign && task?.state === "done") {
     form.reset();
+    for (const name of TYPED_FIELDS) forgetTyped(`collect/${name}`);
     showFieldsets(form, form.elements.kind.value);
     location.hash = `#job/${task.result.campaign}`;
   }

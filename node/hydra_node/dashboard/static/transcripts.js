@@ -57,7 +57,7 @@ async function change(fields, report = () => null) {
 function decided(clip, chosen, before) {
   const undo = () => change({ action: "settle", clip, text: before }, () => paragraph("Your decision is undone."));
   const what = chosen ? ["Saved: ", bdi(chosen)] : "The part is left out.";
-  return h("div", { class: "said" }, h("div", {}, what), button("texts-undo", "Undo", undo, { kind: "plain" }));
+  return h("div", { class: "panel" }, h("div", {}, what), button("texts-undo", "Undo", undo, { kind: "plain" }));
 }
 
 function card({ clip, recording, start, sentence, draft, text, texts, decision }, index) {
