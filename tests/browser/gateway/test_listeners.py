@@ -65,6 +65,11 @@ def check_all(page: Page, verdicts: dict[str, str]) -> None:
         if verdicts[sentence] == "Save my text":
             page.get_by_role("button", name="Correct the text").tap()
             expect(page.get_by_label("What is said")).to_have_value(sentence)
+            page.get_by_label("What is said").fill("half typed")
+            page.reload()
+            hear_next_clip(page)
+            expect(page.get_by_label("What is said")).to_have_value("half typed")
+            page.get_by_label("What is said").fill(sentence)
         check_layout(page, "listening")
         vote(page, verdicts[sentence])
         page.get_by_label("What is said").wait_for(state="detached")  # it stays until the host has the text

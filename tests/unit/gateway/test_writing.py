@@ -246,6 +246,17 @@ async def test_a_listener_corrects_a_sentence_and_the_next_one_sees_that(page, l
     assert page.collection.state.texts.of(sound).state == state
 
 
+async def test_a_listener_mends_a_correction_whose_answer_was_lost(page, listened):
+    sound, ask = listened
+    ticket = ask("Ada", "listen")["ticket"]
+    for version in range(writing.MAX_VERSIONS):
+        ask("Ada", "vote", ticket=ticket, verdict="keep", text=f"red {version}")
+    with pytest.raises(HydraError, match="not waiting"):
+        ask("Ada", "vote", ticket=ticket, verdict="keep", text="once more")
+    assert page.collection.state.texts.of(sound).text == f"red {writing.MAX_VERSIONS - 1}"
+    assert [each["verdict"] for each in page.ledger.read("SELECT verdict FROM votes")] == ["keep"]
+
+
 async def test_a_vote_against_a_false_correction_disputes_it_and_does_not_drop_the_clip(page, listened):
     sound, ask = listened
     ask("Ada", "vote", ticket=ask("Ada", "listen")["ticket"], verdict="keep", text="junk")

@@ -28,7 +28,7 @@ from hydra_node.gateway.data.campaigns import MAX_WORKERS, PROMPT_SIDE
 from hydra_node.gateway.data.previews import preview_row
 from hydra_node.gateway.people.access import person_of, reload_person
 from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
-from hydra_node.gateway.people.writing import PLAY_FIRST, special_letters
+from hydra_node.gateway.people.writing import PLAY_FIRST, has_versions_left, special_letters
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import download_policy, policy_source
 from hydra_node.roles.sponsor import rounds
@@ -36,6 +36,10 @@ from hydra_node.roles.sponsor.campaigns.review import indexing, intake, recordin
 from hydra_node.roles.sponsor.campaigns.review.exchange import serve_votes
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewLedger
 from hydra_node.web.server import read_json
+
+_LAST_CLIP = """SELECT ticket, verdict, payload, item, is_withdrawn
+FROM votes JOIN submissions USING (campaign, submission)
+WHERE campaign = ? AND listener = ? ORDER BY assigned_at DESC LIMIT 1"""
 
 
 class _Action(StrEnum):
@@ -144,12 +148,26 @@ class ListeningApi:
         verdict = asked.verdict
         if verdict is not ItemVerdict.SKIP and time.time() < votes.earliest_vote(self._ledger, listener, asked.ticket):
             raise HydraError(PLAY_FIRST)
+        is_correction = verdict is ItemVerdict.KEEP and asked.text is not None
+        if collection and is_correction and (kept := self._kept_last(listener, asked.ticket)):
+            _correct(collection, kept, listener.account, asked.text or "")
+            return
         if collection and held and held.ticket == asked.ticket:
             if verdict is ItemVerdict.KEEP and asked.text is not None:
                 _correct(collection, held, listener.account, asked.text)
             elif verdict is ItemVerdict.WRONG_WORDS and _dispute_correction(collection, held, listener.account):
                 verdict = ItemVerdict.SKIP
         votes.cast_vote(self._ledger, listener, asked.ticket, verdict)
+
+    def _kept_last(self, listener: votes.ClipListener, ticket: str) -> votes.AssignedClip | None:
+        """Return a ticket's clip if the listener has voted to keep it, and has not asked for another since.
+
+        The answer to that vote was then lost, and the listener sends the text again, perhaps mended.
+        """
+        for last in self._ledger.read(_LAST_CLIP, *listener):
+            if (last["ticket"], last["verdict"]) == (ticket, ItemVerdict.KEEP) and not last["is_withdrawn"]:
+                return votes.AssignedClip(ticket, last["payload"], last["item"])
+        return None
 
 
 class _ReadClip(NamedTuple):
@@ -191,6 +209,8 @@ def _correct(collection: Collection, assigned: votes.AssignedClip, account: str,
         return
     if not clean_text(text):
         raise HydraError("the text is empty", remedy="write only what is said")
+    if not has_versions_left(collection, read.clip, account):
+        raise HydraError("this recording is not waiting for your answer", remedy="ask for the next one")
     if collection.state.texts.of(read.clip).writings:
         parts.write_texts(collection, read.clip, {account: text})
     elif clean_text(text) != clean_text(read.sentence):  # whoever has found the sentence right disagrees

@@ -188,9 +188,8 @@ class WritingApi:
         clips = set(self._clips(collection, person.account)) if last else set()
 
         def is_open(answer: Written) -> bool:
-            entries = texts.entries.get(answer.clip, ())
-            versions = sum(isinstance(each, Written) and each.author == person.account for each in entries)
-            return answer.clip in clips and versions < MAX_VERSIONS and not texts.of(answer.clip).is_settled
+            is_undecided = answer.clip in clips and not texts.of(answer.clip).is_settled
+            return is_undecided and has_versions_left(collection, answer.clip, person.account)
 
         return list(filter(is_open, reversed(last)))
 
@@ -244,6 +243,12 @@ class WritingApi:
         with self._choosing:
             if self._held.get((collection.number, person.account), _Held("", 0)).clip == clip:
                 del self._held[collection.number, person.account]
+
+
+def has_versions_left(collection: Collection, clip: str, account: str) -> bool:
+    """Return whether a person has given a clip fewer than `MAX_VERSIONS` answers."""
+    entries = collection.state.texts.entries.get(clip, ())
+    return sum(isinstance(each, Written) and each.author == account for each in entries) < MAX_VERSIONS
 
 
 def _has_parts(collection: Collection) -> bool:

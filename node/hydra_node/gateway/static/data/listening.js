@@ -2,6 +2,7 @@
 
 import { at, h, reporting } from "../dom.js";
 import { postJson } from "../request.js";
+import { keepTyped, loadTyped } from "../typed.js";
 import { t } from "../words.js";
 import { stopPlaying } from "./audio.js";
 import { parsePreviews, showCells } from "./items.js";
@@ -9,6 +10,14 @@ import { FAULTS } from "./reasons.js";
 import { transcriptField } from "./transcript.js";
 
 /** @import { Form } from "./form.js" */
+
+const CORRECTION = "correction";
+
+/** Return the text that the person has typed for the clip of a ticket, or undefined. */
+function typedFor(ticket) {
+  const typed = loadTyped(CORRECTION);
+  return typed?.ticket === ticket ? typed.text : undefined;
+}
 
 /** The section for listeners. It stays with the visitor's campaign after that has closed. */
 export class Listening {
@@ -36,13 +45,18 @@ export class Listening {
     at("listening").hidden = !(await this._ask("status")).may_listen;
   }
 
+  async _vote(vote) {
+    await this._ask("vote", vote);
+    keepTyped(CORRECTION, null);
+  }
+
   /** Show the next clip, after sending the `vote` on the current one, if there is one. */
   async _next(vote) {
     stopPlaying();
     at("clip").replaceChildren();
     at("listen").hidden = true;
     try {
-      if (vote) await this._ask("vote", vote);
+      if (vote) await this._vote(vote);
       const { ticket, cells, text, letters } = await this._ask("listen");
       if (!ticket) return t("No recording needs your ear right now. Try again later.");
       at("clip").replaceChildren(...showCells(parsePreviews(cells)), this._choices(ticket, text, letters));
@@ -56,19 +70,23 @@ export class Listening {
   _choices(ticket, text, letters) {
     const verdicts = { keep: t("It is right"), ...FAULTS, skip: t("I cannot tell") };
     const buttons = Object.entries(verdicts).map(([verdict, title]) => {
-      const click = reporting("listen-status", () => this._next({ ticket, verdict, text }));
+      // Whoever has mended the text and then finds it right means the mended one.
+      const read = () => (verdict === "keep" ? (typedFor(ticket) ?? text) : text);
+      const click = reporting("listen-status", () => this._next({ ticket, verdict, text: read() }));
       return h("button", { type: "button", class: "secondary", disabled: verdict !== "skip", click }, title);
     });
     const hint = h("p", { id: "play-first", class: "quiet" }, t("First play the recording to its end."));
     const click = () => correct.replaceWith(this._correction(ticket, text, letters));
     const correct = h("button", { type: "button", class: "secondary", disabled: true, click }, t("Correct the text"));
-    return h("div", {}, hint, h("div", { class: "row" }, buttons), text && correct);
+    const correction = typedFor(ticket) === undefined ? correct : this._correction(ticket, text, letters);
+    return h("div", {}, hint, h("div", { class: "row" }, buttons), text && correction);
   }
 
   _correction(ticket, text, letters) {
-    const { area, element } = transcriptField(text, letters);
+    const { area, element } = transcriptField(typedFor(ticket) ?? text, letters);
+    area.addEventListener("input", () => keepTyped(CORRECTION, { ticket, text: area.value }));
     const click = reporting("listen-status", async () => {
-      await this._ask("vote", { ticket, verdict: "keep", text: area.value }); // if this fails, the text stays
+      await this._vote({ ticket, verdict: "keep", text: area.value }); // if this fails, the text stays
       return this._next();
     });
     return h("div", {}, element, h("button", { type: "button", click }, t("Save my text")));
