@@ -35,6 +35,10 @@ DRAFT_CLIP = """async () => {
   const { all } = await import("/static/data/unsent.js");
   return [...all.at(-1).cells.get("audio")];
 }"""
+DRAFT_CELLS = """async () => {
+  const { all } = await import("/static/data/unsent.js");
+  return all.map(({ cells }) => [...cells.values()]);
+}"""
 ALL_WORDS = """() => {
   const page = document.documentElement.cloneNode(true);
   for (const data of page.querySelectorAll("noscript, code, #campaign option")) data.remove();
@@ -212,6 +216,8 @@ def test_an_answer_reaches_the_dataset_with_its_question(host: Hosted, browser: 
     page = join(new_phone(browser), link, campaign)
     shows(page, "#prompt", "<b>mangoes</b>")
     page.get_by_role("textbox", name="Answer").fill("In December,\nwhen they are ripe.")
+    page.reload()
+    expect(page.get_by_role("textbox", name="Answer")).to_have_value("In December,\nwhen they are ripe.")
     check_layout(page, "rows-answer")
     tap(page, "Add")
     shows(page, "#no-prompt", "answered or skipped everything")
@@ -299,6 +305,42 @@ def test_typed_cells_are_read_as_they_were_meant(host: Hosted, browser: Browser,
         row = page.locator("#items li", has_text=meant)
         expect(row.locator(".cell div")).to_have_text(["2024-04-01", meant, "Lima"])
     check_layout(page, "rows-typed")
+
+
+def test_rows_are_pasted_or_picked_and_doubtful_cells_are_named(host: Hosted, browser: Browser, tmp_path: Path) -> None:
+    rows = [f"{3000 + 10 * n}.5,{('Dream', 'Biscoe')[n % 2]},{('Adelie', 'Gentoo')[n % 3 % 2]}" for n in range(40)]
+    campaign, link = invite(host, write(tmp_path / "penguins.csv", "mass,island,label", *rows))
+    page = join(new_phone(browser), link, campaign)
+    fields, pasted = page.locator("#fields"), page.get_by_label("Rows from a spreadsheet")
+    fields.get_by_label("mass").fill("1e30")
+    fields.get_by_label("island").fill("Draem")
+    fields.get_by_label("Gentoo").check()
+    for _ in range(2):
+        shows(page, "#fields", "1e+30 is far from all examples")
+        shows(page, "#fields", "no example has “Draem”")
+        expect(fields.get_by_label("Gentoo")).to_be_checked()
+        page.reload()
+
+    page.get_by_text("Many rows at once").tap()
+    pasted.fill("3100,5\tdream\tAdelie\n3200\tBiscoe\tEmperor\n\n1e30\tDream\tGentoo\n3300\tDream\n")
+    tap(page, "Add these rows")
+    shows(page, "#add-status", "Item 2: For “mass”, 1e+30 is far")
+    shows(page, "#add-status", "A row has 2 values instead of 3")
+    check_layout(page, "rows-pasted")
+    page.reload()
+    expect(pasted).to_have_value("3200\tBiscoe\tEmperor\n3300\tDream")
+    pasted.fill("")
+    file = write(
+        tmp_path / "more.csv", "\ufeffLabel,note,island,mass", 'Gentoo,"a, ""b""\nc",Biscoe,3400', "Adelie,,Dream,3050"
+    )
+    page.get_by_label("Pick a CSV file").set_input_files(file)
+    shows(page, "#count", "4 added")
+    tap(page, "Remove item 2")
+    shows(page, "#count", "3 added")
+    drafted = [[3100.5, "Dream", "Adelie"], [3400, "Biscoe", "Gentoo"], [3050, "Dream", "Adelie"]]
+    assert page.evaluate(DRAFT_CELLS) == drafted
+    submit(page)
+    assert page.page_errors() == []
 
 
 def test_a_hosts_page_has_nothing_of_wallets(host: Hosted, browser: Browser, tmp_path: Path) -> None:

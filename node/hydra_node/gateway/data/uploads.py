@@ -27,6 +27,8 @@ MAX_TEXT_BYTES = 256 * 1024
 """The most text in one upload. Searching crafted texts for personal data takes up to 10 seconds for each megabyte."""
 SEARCH_LIMITS = CallLimits(seconds=30, memory=2**30, clock=TimeBasis.CPU)
 MAX_SUGGESTIONS = 200
+UNUSUAL_SCALES = 10
+"""How many times its column's `scale` a number must lie from the mean for the page to suspect a typing mistake."""
 HEADER = struct.Struct("<II")
 
 
@@ -85,11 +87,20 @@ def describe_column(policy: CampaignPolicy, column: Column) -> dict[str, Any]:
         "kind": column.kind,
         "role": column.role,
         "names": column.names if column.role == "label" else column.names[:MAX_SUGGESTIONS],
+        "has_all_names": len(column.names) <= MAX_SUGGESTIONS,
+        "usual": _usual_range(column),
         "shape": column.shape,
         "date": column.date is not None,
         "optional": items.is_optional(column),
         "asked": how_asked(policy, column),
     }
+
+
+def _usual_range(column: Column) -> tuple[float, float] | None:
+    """Return the bounds of the numbers that surprise nobody in a column, or None if its examples have not shown any."""
+    if column.kind != "number" or column.date is not None or (column.mean, column.scale) == (0, 1):
+        return None
+    return column.mean - UNUSUAL_SCALES * column.scale, column.mean + UNUSUAL_SCALES * column.scale
 
 
 def max_items(policy: CampaignPolicy) -> int:

@@ -22,3 +22,24 @@ export function keepTyped(name, value) {
 /** Return whether any text of the current person's is kept. */
 export const hasTyped = () =>
   Object.keys(localStorage).some((key) => key.startsWith(PREFIX) && key.endsWith(currentAccount));
+
+const controlsIn = (element) => [
+  ...element.querySelectorAll("textarea, select, input:not([type=file]):not([type=range])"),
+];
+
+/** Return what the controls within an element hold, or null if nothing is typed into any. */
+export function readControls(element) {
+  const controls = controlsIn(element);
+  if (!controls.some(({ type, value }) => value && !["radio", "select-one"].includes(type))) return null;
+  return controls.map((each) => (each.type === "radio" ? each.checked : each.value));
+}
+
+/** Put the values from `readControls` back into the controls within an element. */
+export function fillControls(element, values) {
+  const controls = controlsIn(element);
+  if (controls.length !== values?.length) return;
+  for (const [index, control] of controls.entries()) {
+    control[control.type === "radio" ? "checked" : "value"] = values[index];
+    control.dispatchEvent(new Event("change"));
+  }
+}

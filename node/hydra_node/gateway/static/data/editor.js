@@ -1,14 +1,18 @@
 // The part of the form in which the visitor makes the next item: its prompt, and a field for each column. Columns that
 // describe the visitor, such as a dialect, are called groups, and are asked only once.
 // A recording or photo is stored as soon as it is taken, as an unsent item that this tab holds until it is added.
+// What is typed is kept too, together with the prompt that it answers.
 
 import { at, field, h, reporting, showText } from "../dom.js";
+import { fillControls, keepTyped, loadTyped, readControls } from "../typed.js";
+import { get, set } from "../vendor/idb-keyval.js";
 import { t } from "../words.js";
 import { visitorQuery } from "./admission.js";
 import { Fields, options, photoPickers } from "./fields.js";
 import { checkCell, columnsAsked, previewItem, showCells } from "./items.js";
 import { decodePhoto } from "./photos.js";
 import { PromptQueue } from "./prompts.js";
+import { canPaste, pasteControls } from "./rows.js";
 import { announce, otherTabs, thisTab } from "./tabs.js";
 import * as unsent from "./unsent.js";
 
@@ -42,6 +46,8 @@ export class Editor {
   _isAdding = false;
   /** @type {{id: number, isStored: boolean} | undefined} The unsent item with the recording or photo in the fields. */
   _held;
+  /** The prompt that is stored for the typed answer. */
+  _keptPrompt;
 
   /** @param {Form} form */
   constructor(form) {
@@ -57,6 +63,10 @@ export class Editor {
     this._groupFields = Fields.of(columnsAsked(campaign, "once"), this._groups());
     at("group-fields").replaceChildren(...this._groupFields.elements);
     at("fields").replaceChildren(...(bulk ? this._bulkControls(bulk) : this._itemFields.elements));
+    at("many-rows").replaceChildren(...(!bulk && canPaste(campaign) ? [this._pasteControls()] : []));
+    fillControls(at("group-fields"), loadTyped(this._groupsKey));
+    at("group-fields").oninput = () => keepTyped(this._groupsKey, readControls(at("group-fields")));
+    at("answer").oninput = () => this._keepTyped();
     at("prompt").replaceChildren();
     at("add").hidden = Boolean(bulk);
     at("skip").hidden = !campaign.has_prompts;
@@ -66,7 +76,33 @@ export class Editor {
     await this._prompts?.load();
     // Also from a tab that seems to be open, since it may have crashed. If it has not, it lets go.
     await this._takeUp(() => true);
+    await this._restoreTyped();
     await this.update();
+  }
+
+  get _typedKey() {
+    return `answer ${this._form.draftKey(this._campaign)}`;
+  }
+
+  /** Store what is typed into the fields now, or delete what was stored if that is nothing. */
+  _keepTyped() {
+    if (this._form.editor !== this) return;
+    const [values, prompt] = [readControls(at("answer")), this._prompts?.current];
+    keepTyped(this._typedKey, values && { values, hash: prompt?.hash });
+    if (!values || prompt === this._keptPrompt) return;
+    this._keptPrompt = prompt;
+    // Apart from the text, since a picture or a recording is too large for localStorage.
+    set(this._typedKey, prompt).catch((error) => showText("add-status", error.message));
+  }
+
+  /** Put back what an earlier visit has typed, under the same prompt. */
+  async _restoreTyped() {
+    const typed = loadTyped(this._typedKey);
+    if (!typed) return;
+    const prompt = this._prompts && (this._held ? this._prompts.current : await get(this._typedKey));
+    if (this._form.editor !== this || prompt?.hash !== typed.hash || readControls(at("answer"))) return;
+    if (this._prompts) this._prompts.current = prompt;
+    fillControls(at("answer"), typed.values);
   }
 
   /** Release the microphone. */
@@ -142,6 +178,7 @@ export class Editor {
   /** Store what the visitor has said about themselves, which is added to each later item, and go on to the items. */
   saveGroups() {
     localStorage.setItem(this._groupsKey, JSON.stringify([...this._groupFields.read()]));
+    keepTyped(this._groupsKey, null);
     this.showGroups(false);
   }
 
@@ -187,6 +224,7 @@ export class Editor {
     await this._prompts?.advance(() => false);
     this.close();
     if (this._form.editor !== this) return;
+    this._keepTyped();
     this._showPrompt();
     await this._takeUp(isClosed);
   }
@@ -213,6 +251,15 @@ export class Editor {
     return this._form.append({ id, cells: new Map([...this._groups(), ...cells]), prompt });
   }
 
+  _pasteControls() {
+    const append = async (cells) => {
+      if (this._form.editor !== this) throw new Error(t("Choose this campaign above to submit these."));
+      await this._append(cells);
+      return this._form.items.length;
+    };
+    return pasteControls(columnsAsked(this._campaign, "each"), append, () => this._keepTyped());
+  }
+
   _bulkControls(column) {
     const names = classColumn(this._campaign)?.names;
     // Nothing is chosen at first, because people tend to accept a default.
@@ -231,6 +278,7 @@ export class Editor {
       texts.value = "";
       const { refused, message } = await this._addMany(column, shared, lines.filter(Boolean), (line) => line);
       if (refused.length > 0) texts.value = [...refused, texts.value].join("\n");
+      this._keepTyped();
       return message;
     });
     const button = h("button", { type: "button", click: addTexts }, t("Add texts"));

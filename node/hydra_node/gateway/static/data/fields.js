@@ -17,6 +17,7 @@ import { audioField } from "./recorder.js";
  */
 
 const MAX_CHOICES_LISTED = 8;
+const TAP_MS = 500;
 const INVISIBLE = /[\p{Bidi_Control}\u200b\ufeff]/gu; // pasted along with a name, they would make it another category
 const NUMBER = /^[-+]?(\d+(\.\d*)?|\.\d+)(e[-+]?\d+)?$/i;
 const LARGEST_NUMBER = 3.4028234663852886e38; // of a float32, as in datasets/cells.py
@@ -110,6 +111,60 @@ function inputField(name, control, parse, ...more) {
   };
 }
 
+/** Return why a column's value may be a typing mistake, or "". It is a guess, so the value may still be sent. */
+export function doubtAbout({ name, kind, asked, names, has_all_names: hasAllNames, usual }, value) {
+  if (value === null || asked !== "each") return "";
+  const words = { column: titleOf(name), value };
+  if (usual && (value < usual[0] || value > usual[1])) {
+    return t("For “{column}”, {value} is far from all examples. Check it.", words);
+  }
+  const isNew = kind === "category" && hasAllNames && names.length > 0 && !names.includes(value);
+  return isNew ? t("For “{column}”, no example has “{value}”. Check its spelling.", words) : "";
+}
+
+/** @returns {Field} The same field, which says beneath its `input` what is wrong or doubtful. */
+function warning(column, input, plain) {
+  const note = h("p", { class: "bad", role: "status" });
+  const show = (isFinished) => {
+    const isBegun = column.names.some((each) => each.toLowerCase().startsWith(input.value.trim().toLowerCase()));
+    try {
+      note.textContent = isBegun && !isFinished ? "" : doubtAbout(column, plain.read());
+    } catch (error) {
+      note.textContent = isFinished ? error.message : "";
+    }
+  };
+  input.addEventListener("input", () => show(false));
+  // The field is left by a tap on another control, which a new line must not move from under the finger.
+  input.addEventListener("change", () => setTimeout(() => show(true), TAP_MS));
+  plain.element.append(note);
+  return {
+    ...plain,
+    clear() {
+      plain.clear();
+      note.textContent = "";
+    },
+  };
+}
+
+/** Return the value of a number, category or text as a spreadsheet writes it, or null for none. Throws if it is invalid. */
+export function parseCell({ name, kind, date, names, role }, written) {
+  const [text, column] = [written.trim(), titleOf(name)];
+  if (!text || kind === "text") return text || null;
+  if (kind === "number") return date ? parseMoment(text, column) : parseNumber(text, column);
+  const value = parseCategory(text, names);
+  if (role === "label" && !names.includes(value)) throw new Error(t("“{column}” is not valid.", { column }));
+  return value;
+}
+
+/** Return the seconds since 1970 of a date in ISO 8601. In other forms, the day cannot be told from the month. */
+function parseMoment(text, column) {
+  const [, day, time = "00:00"] = /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d)?))?$/.exec(text) ?? [];
+  const moment = new Date(`${day}T${time}Z`);
+  // Some browsers take February 30 for a day in March.
+  if (moment.toJSON()?.startsWith(day)) return moment.getTime() / 1000;
+  throw new Error(t("Write “{column}” as year, month and day, such as 2024-12-31.", { column }));
+}
+
 const textArea = () => h("textarea", { rows: 2, dir: "auto" });
 
 /** Return a digit of any script as 0 to 9. Unicode keeps the ten digits of a script in order. */
@@ -135,11 +190,16 @@ function parseNumber(typed, column) {
   return value;
 }
 
-function numberField({ name, date }, saved) {
+function numberField(column, saved) {
+  const { name, date } = column;
   if (date) return dateField(name, saved);
   // The type "number" drops the keys that it does not expect, so 47,3 would become 473.
   const input = h("input", { type: "text", dir: "ltr", autocomplete: "off", value: String(saved ?? "") });
-  return inputField(name, input, (text) => parseNumber(text, titleOf(name)));
+  return warning(
+    column,
+    input,
+    inputField(name, input, (text) => parseNumber(text, titleOf(name))),
+  );
 }
 
 /** @returns {Field} Seconds since 1970. Most tables have no time of day, so that may be left out. */
@@ -178,7 +238,13 @@ function categoryField(column, saved) {
     const list = `names-${encodeURIComponent(name)}`;
     const input = h("input", { type: "text", dir: "auto", autocapitalize: "off", list, value: saved ?? "" });
     const suggestions = names.map((value) => h("option", { value }));
-    return inputField(name, input, (text) => parseCategory(text, names), h("datalist", { id: list }, suggestions));
+    const plain = inputField(
+      name,
+      input,
+      (text) => parseCategory(text, names),
+      h("datalist", { id: list }, suggestions),
+    );
+    return warning(column, input, plain);
   }
   // Nothing is chosen at first, because people tend to accept a default.
   if (names.length <= MAX_CHOICES_LISTED) return choiceField(column);

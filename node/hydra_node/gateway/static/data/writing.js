@@ -148,7 +148,8 @@ async function showRecent(collection) {
       at("part").scrollIntoView({ block: "center" });
     });
     const said = text || (text === "" ? t("It has no words") : t("I cannot tell"));
-    const label = h("div", { class: text ? "verdict" : "verdict quiet", dir: "auto" }, said);
+    const label = h("div", { class: "verdict", dir: "auto" }, said);
+    label.classList.toggle("quiet", !text);
     const change = h("button", { type: "button", class: "secondary", click }, text ? t("Change") : t("Undo"));
     return h("li", {}, h("div", { class: "controls" }, label, change));
   };
