@@ -86,6 +86,13 @@ def test_strings_of_each_type_are_measured(tmp_path, monkeypatch, kind, options)
     assert parquet_sizes.measure(file, 10**6) == (10 + 7 * 4, 8)
 
 
+@pytest.mark.parametrize("cells", [[None, None], [[], None], [[None], []]], ids=str)
+def test_a_column_without_any_string_is_measured(tmp_path, monkeypatch, cells):
+    monkeypatch.setattr(parquet_sizes, "MAX_ROW_BYTES", 10)
+    file = parquet(tmp_path, pa.array(cells, pa.list_(pa.string())))
+    assert parquet_sizes.measure(file, 10**6) == (8, 0)
+
+
 def test_a_footer_is_decoded_as_pyarrow_decodes_it(tmp_path):
     content = parquet(tmp_path, pa.array(range(-20, 20)), row_group_size=2).read_bytes()
     footer = content[-8 - int.from_bytes(content[-8:-4], "little") : -8]

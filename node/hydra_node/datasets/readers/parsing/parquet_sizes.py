@@ -123,8 +123,11 @@ def _cell_sizes(path: Path, metadata: Any, group: int, index: int, chunk: _Chunk
             strings, ends = _innermost(batch.column(0))
             if not isinstance(strings, pa.DictionaryArray):  # decimals
                 break
-            lengths = pc.binary_length(strings.dictionary)
-            taken = lengths.take(strings.indices).fill_null(0).to_numpy()
+            # `to_numpy` would import pandas, which takes longer than all of this.
+            lengths = np.from_dlpack(pc.binary_length(strings.dictionary))
+            is_valid = np.from_dlpack(strings.indices.is_valid().cast(pa.uint8())).view(np.bool_)
+            taken = np.zeros(len(strings), np.int32)
+            taken[is_valid] = lengths[np.from_dlpack(strings.indices.drop_null()).view(np.int32)]
             before = np.cumulative_sum(taken, dtype=np.int64, include_initial=True)
             sizes.append(np.diff(before[ends]))
             # pyarrow adds the values that are stored in full to the dictionary, which would then hold the whole chunk.
@@ -141,6 +144,5 @@ def _innermost(cells: Any) -> tuple[Any, NDArray[np.int64]]:
         if isinstance(cells, pa.StructArray):
             cells = cells.field(0)
         else:
-            lengths = pc.list_value_length(cells).fill_null(0).to_numpy()
-            cells, ends = cells.flatten(), np.cumulative_sum(lengths, dtype=np.int64, include_initial=True)[ends]
+            cells, ends = cells.values, np.from_dlpack(cells.offsets)[ends].astype(np.int64)
     return cells, ends
