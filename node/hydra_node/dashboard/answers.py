@@ -19,9 +19,11 @@ def shorten_table(answer: str) -> str:
 def describe_rows(printed: str, download: Path) -> dict[str, Any]:
     """Return the JSON of the answers for a table, given the CSV that the model's script has `printed`.
 
-    A single row gets an `answer`. Of several, the first are listed as `answers`, and all are saved as `download`.
+    A single row, or any other output, is the `answer`. Of several rows,
+    the first are listed as `answers`, and all are saved as `download`.
     """
-    answers = _answers(printed)
+    is_table = printed.startswith((*_TABLE_STARTS, "value\n"))
+    answers = _answers(printed) if is_table else [printed]
     if len(answers) == 1:
         return {"answer": answers[0]}
     headings, *rows = csv.reader(io.StringIO(printed))
