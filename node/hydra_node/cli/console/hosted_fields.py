@@ -8,7 +8,8 @@ from hydra_node.session.session import Session
 
 _HIDDEN = {
     *("deposited_wei", "validator_fee_wei", "refunded_wei", "refundable_at", "rate_per_sample_wei", "min_stake_wei"),
-    *("bond_wei", "submission_fee_wei", "price_wei", "window_seconds", "committee", "spec_hash", "certified_state"),
+    *("bond_wei", "submission_fee_wei", "opening_fee_wei", "price_wei", "window_seconds", "committee", "spec_hash"),
+    "certified_state",
     *("launch", "roster", "settled_rounds", "seats", "seated", "invitations"),
 }
 _ACCOUNTS = {"sponsor", "account", "trainers", "named_trainers", "waiting", "expelled"}
