@@ -88,7 +88,7 @@ class Group:
         return finish(self.start(computer, *arguments))
 
     def set_up(self) -> dict[str, Event]:
-        """Start the host and the members' trainers, let Ann sponsor, and return the events of `host start`."""
+        """Start the host and the members' trainers, confirm them, let Ann sponsor, and return the host's events."""
         started = self.run(Computer.HOST, "host", "start", "--not-at-boot")
 
         def join(member: Computer) -> None:
@@ -96,6 +96,7 @@ class Group:
 
         with ThreadPoolExecutor() as pool:
             list(pool.map(join, MEMBERS))
+        self.run(Computer.HOST, "host", "confirm")
         self.run(Computer.HOST, "host", "allow", Computer.ANN.name.lower())
         return started
 

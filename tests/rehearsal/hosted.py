@@ -139,6 +139,7 @@ class HostedRehearsal(Rehearsal):
 
         self.say("members join")
         await asyncio.gather(on_each(self.TRAINERS, self.volunteer), on_each(NAMES_IN_THE_GUIDE, join))
+        await friends.run(HOST, self.printed("hydra-node host confirm"))
         await friends.run(HOST, self.printed("hydra-node host allow"))
         await friends.start_module(CHEAT, "cheat", str(HOSTED_CHAIN), "10000")
         await on_each((HOST, SPONSOR, VOLUNTEER, WINDOWS), self.consult_doctor)

@@ -51,9 +51,10 @@ class Hosted:
         return max(self.network.status().invitations, key=lambda each: each.places_left).page_link
 
     def member(self, home: Path, name: str, may_sponsor: bool = False) -> Client:
-        """Join with an invitation of one use."""
+        """Join with an invitation of one use, and have the organizer confirm the computer."""
         client = Client(Config(home=home))
         client.join(self.network.invite(uses=1).link, name=name)
+        self.network.confirm(client.address)
         if may_sponsor:
             self.network.allow(client.address)
         return client

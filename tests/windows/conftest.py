@@ -100,7 +100,9 @@ def join(linux: Path, tmp_path: Path) -> Iterator[Callable[[str], WindowsUser]]:
     def join(python: str) -> WindowsUser:
         user = WindowsUser(WINE / python, tmp_path / f"Zoë 李 {len(users)}")  # outside any one legacy code page
         users.append(user)
-        user.run("join", HostedNetwork(Client(Config.load(home=linux))).invite(uses=1).link, "--yes")
+        network = HostedNetwork(Client(Config.load(home=linux)))
+        user.run("join", network.invite(uses=1).link, "--yes")
+        network.confirm()
         # Wine creates files that all users can read, and the test's own Hydra on Linux refuses such a key.
         for key in user.home.glob("keystore/*/*.key"):
             key.chmod(0o600)

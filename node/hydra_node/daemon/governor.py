@@ -17,6 +17,7 @@ from hydra_node.daemon.card_watch import CardWatch
 from hydra_node.daemon.owner_load import LoadMeter, OwnerDemand
 from hydra_node.events import Event, Joined, Notice, Step, Topic
 from hydra_node.p2p.tasks import in_background
+from hydra_node.protocol.access import AWAITING_CONFIRMATION
 from hydra_node.roles.participant.computers import MAX_TEXT_LENGTH, Computer, ComputerState
 from hydra_node.roles.participant.graphics_cards import busy_reason
 from hydra_node.session.config import InvalidConfigError, LimitSource
@@ -63,9 +64,19 @@ class Governor:
         source: Where the limits are read at every check.
         activity: The trainer's first status report.
         uses_cards: Whether the trainer follows the setting `device`. Otherwise the limits say "cpu".
+        is_waiting: Returns whether the organizer of a hosted network has yet to confirm this computer, which is a
+            further reason to pause.
     """
 
-    def __init__(self, source: LimitSource, activity: Activity, *, uses_cards: bool = True) -> None:
+    def __init__(
+        self,
+        source: LimitSource,
+        activity: Activity,
+        *,
+        uses_cards: bool = True,
+        is_waiting: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._is_waiting = is_waiting
         self._source = source
         self._uses_cards = uses_cards
         self._cards = CardWatch()
@@ -164,11 +175,12 @@ class Governor:
 
         asked = pause.current(self._source.home)
         restricted = restriction(self._limits, datetime.datetime.now().time(), is_on_battery=power.is_on_battery())
-        self._is_forbidden = bool(asked or restricted)
+        unconfirmed = AWAITING_CONFIRMATION if self._is_waiting() else ""
+        self._is_forbidden = bool(asked or unconfirmed or restricted)
         device, busy_limit = self._limits.device if self._uses_cards else "cpu", self._limits.busy_limit
         allowed = self._cards.check(device, busy_limit, is_training=self._has_job and not self.pause_reason)
         card_demand = busy_reason(busy_limit) if allowed.must_pause else ""
-        self.pause_reason = str(asked or restricted or self._owner_demand() or card_demand)
+        self.pause_reason = str(asked or unconfirmed or restricted or self._owner_demand() or card_demand)
 
         cards = self._cards.describe(device, busy_limit) if self._uses_cards else ()
         report = replace(self._activity, limits=self._limits.describe(), cards=cards)

@@ -20,6 +20,7 @@ from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.terms import usual_stake
 from hydra_node.roles.participant import networks
 from hydra_node.roles.participant.account import positive_amount
+from hydra_node.roles.participant.membership import describe_wait
 from hydra_node.session.config import LimitSource
 from hydra_node.session.node import CANNOT_SIGN, WalletNode, network_and_account
 from hydra_node.session.registry import Rank, find_daemon, processes
@@ -80,6 +81,8 @@ def start_training(
             pid = _start_daemon(session, password)
 
     text = "this computer now takes jobs in the background; see: hydra-node volunteer status"
+    if session.host_key is not None and describe_wait(session):
+        text = "this computer takes jobs once the organizer has confirmed it; see: hydra-node volunteer status"
     if paused := pause.current(home):
         text = f"the trainer runs, but {paused}; to continue: hydra-node volunteer resume"
     session.report(Notice(text, Topic.VOLUNTEER_STARTED, details={"pid": pid, "stake_wei": staked}))

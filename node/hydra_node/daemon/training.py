@@ -18,6 +18,7 @@ from hydra_node.events import Event, Joined, Listener, Notice, Step, Topic
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.node.peer import PeerOptions
 from hydra_node.p2p.tasks import in_background
+from hydra_node.protocol.access import awaits_confirmation
 from hydra_node.protocol.jobs.registration import require_open
 from hydra_node.protocol.terms import usual_stake
 from hydra_node.roles.participant.account import confirm_stake, positive_amount
@@ -111,7 +112,7 @@ async def train_within(
     """
     activity = Activity.starting(limits.home, session.wallet_name, host.directory)
     # A trainer that shares its work with browsers bans them by its own results, which only a CPU's may do.
-    governor = Governor(limits, activity, uses_cards=not options.remote)
+    governor = Governor(limits, activity, uses_cards=not options.remote, is_waiting=partial(awaits_confirmation, host))
     governed = replace(options, pause_reason=lambda: options.pause_reason() or governor.pause_reason)
     lines = ProgressLines(report, client.currency)
 

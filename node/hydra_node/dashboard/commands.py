@@ -26,6 +26,7 @@ class CommandKind(StrEnum):
     SHOW_LINK = auto()
     REPLACE_LINK = auto()
     REMOVE_PERSON = auto()
+    CONFIRM_COMPUTERS = auto()
     ALLOW_MEMBER = auto()
     FORBID_MEMBER = auto()
     REMOVE_MEMBER = auto()
@@ -38,7 +39,7 @@ class PageCommand(msgspec.Struct, forbid_unknown_fields=True):
     Attributes:
         kind: What to do.
         name: The person or member whom the command concerns, or the name of a new invitation.
-        names: The people to confirm.
+        names: The people or computers to confirm.
         number: Depending on the kind: the ID of a job, campaign or invitation, the hours of a pause, or how many people
             a new invitation admits.
     """
@@ -85,6 +86,8 @@ def _manage_group(command: PageCommand, network: HostedNetwork) -> dict[str, Any
             network.revoke(command.number)
         case CommandKind.CONFIRM_PEOPLE if command.names:  # no names would mean everybody, also those who just came
             network.confirm_people(*command.names)
+        case CommandKind.CONFIRM_COMPUTERS if command.names:
+            network.confirm(*command.names)
         case CommandKind.SHOW_LINK | CommandKind.REPLACE_LINK:
             return with_qr_code(network.person_link(command.name, replace=command.kind is CommandKind.REPLACE_LINK))
         case CommandKind.REMOVE_PERSON:

@@ -36,12 +36,14 @@ def describe_group(client: Client, network: HostedNetwork, *, with_members: bool
         return group
     status, folder = network.status(), HostFolder(client.config.home / HOST_FOLDER)
     members = network.members() if with_members else []
+    book = MemberBook.load(folder.members_file)
     speech_models = sharing.speech_models(folder)
     return group | {
         "problems": status.problems,
         "advice": status.advice,
         "invitations": [_invitation(each) for each in status.invitations],
-        "code_names": MemberBook.load(folder.members_file).invitation_names(),
+        "code_names": book.invitation_names(),
+        "waiting_computers": [each.name for each in book.waiting],
         "speech_models": list(speech_models.items()),
         "quick_starts": [number for number in speech_models if can_go_on_quickly(client.config.home, number)],
         "shared_job": sharing.shared_job(folder),

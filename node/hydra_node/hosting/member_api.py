@@ -72,6 +72,8 @@ _OPENINGS = tuple(
     for contract, function in (("TrainingRegistry", "openTraining"), ("SubmissionRegistry", "openCampaign"))
 )
 """How the calls begin that open a job or campaign. No contract makes such a call for somebody else."""
+_JOIN = function_abi_to_4byte_selector(artifacts.load("TrainingRegistry").function("join"))
+"""How the call begins with which a wallet applies to train in a job. Nobody gets a seat without having made it."""
 _simulating = threading.Semaphore(MAX_SIMULATIONS)
 
 
@@ -164,19 +166,20 @@ class MemberApi:
 
     def _estimate_gas(self, message: SimulatedCall, tag: BlockTag = "latest") -> Any:
         check_call(self._deployment, message.to or b"", message.payload)
-        self._check_sponsor(message.sender, message.payload)  # so that a client learns it before it signs
+        self._check_permission(message.sender, message.payload)  # so that a client learns it before it signs
         with _simulating:
             return self._chain.estimate_gas(message, tag)
 
     def _standing(self, account: str) -> Any:
         member, owner = self._book().with_account(account), self._book().owner
         may_sponsor = member is not None and member.may_sponsor
+        is_confirmed = member is not None and member.is_confirmed
         return msgspec.to_builtins(
-            MemberStanding(may_sponsor, member.name if member else "", owner.name if owner else "")
+            MemberStanding(may_sponsor, member.name if member else "", owner.name if owner else "", is_confirmed)
         )
 
-    def _check_sponsor(self, sender: bytes, data: bytes) -> None:
-        """Raise RefusalError if a call opens a job or campaign for an account that the host has not allowed to.
+    def _check_permission(self, sender: bytes, data: bytes) -> None:
+        """Raise RefusalError if a call opens a job or campaign, or joins a job, without the permission of the host.
 
         The account that signs decides, and not the connection, since one member can pass on another's transaction.
         """
@@ -184,6 +187,10 @@ class MemberApi:
             member = self._book().with_account(to_checksum_address(sender))
             if member is None or not member.may_sponsor:
                 raise _forbidden("takes jobs and campaigns only from members whom its host allows: ask the host")
+        elif data.startswith(_JOIN):
+            member = self._book().with_account(to_checksum_address(sender))
+            if member is None or not member.is_confirmed:
+                raise _forbidden("lets only computers train that its organizer has confirmed: ask the organizer")
 
     def _send(self, raw: Data) -> str:
         check_transaction_shape(raw)
@@ -195,7 +202,7 @@ class MemberApi:
         sender = self._book().with_account(to_checksum_address(transaction.sender))
         if sender is None or sender.name == HostService.VALIDATOR:
             raise _forbidden("accepts transactions only from the wallets that have joined it")
-        self._check_sponsor(transaction.sender, transaction.data)
+        self._check_permission(transaction.sender, transaction.data)
         self._check_room(transaction)
         transaction_hash = self._chain.submit(transaction)
         if self._budget is not None:

@@ -46,6 +46,8 @@ class GroupMember(msgspec.Struct, frozen=True, kw_only=True):
         invitation: The number of the invitation that it has used, or 0 for a `HostService`.
         is_removed: Whether the host has shut it out.
         may_sponsor: Whether the wallet may open jobs and campaigns.
+        is_confirmed: Whether the host's owner has confirmed it, without which it gets no data and cannot train. The
+            members of Hydra 0.7 and earlier, whose entries lack this field, are confirmed.
     """
 
     name: str
@@ -55,6 +57,7 @@ class GroupMember(msgspec.Struct, frozen=True, kw_only=True):
     invitation: int = 0
     is_removed: bool = False
     may_sponsor: bool = False
+    is_confirmed: bool = True
 
     @property
     def is_service(self) -> bool:
@@ -124,6 +127,11 @@ class MemberBook(msgspec.Struct, frozen=True):
         return [member for member in self.members if not member.is_removed]
 
     @property
+    def waiting(self) -> list[GroupMember]:
+        """The current members that the host's owner has not confirmed yet."""
+        return [member for member in self.current if not member.is_confirmed]
+
+    @property
     def owner(self) -> GroupMember | None:
         """The member that belongs to the host's owner, or None before the owner has joined.
 
@@ -172,6 +180,7 @@ class MemberBook(msgspec.Struct, frozen=True):
         The caller must have checked that the holder of `key` owns `account`. A `name` that is taken gets a number. A
         current member uses up nothing, so that it can join again from another machine or after an interruption. A
         removed one needs an invitation that was made later than its own, and which it therefore was given anew.
+        Whoever has a link can join, so every newcomer but the host's owner waits to be confirmed.
         """
         earlier = self.with_key(key)
         if earlier is not None and not earlier.is_removed:
@@ -194,6 +203,7 @@ class MemberBook(msgspec.Struct, frozen=True):
             welcome_wei=(OWNER_CREDITS if invitation.is_for_owner else MEMBER_CREDITS) * HYDRA_TOKEN.unit,
             invitation=invitation.number,
             may_sponsor=invitation.is_for_owner,
+            is_confirmed=invitation.is_for_owner,
         )
         used = self._with_invitation(replace(invitation, uses_left=invitation.uses_left - 1))
         return replace(used, members=(*others, member))
@@ -207,12 +217,21 @@ class MemberBook(msgspec.Struct, frozen=True):
     def allow(self, name: str, *, may_sponsor: bool) -> Self:
         """Return a copy of the book in which a member may, or may no longer, open jobs and campaigns.
 
-        Raises HydraError.
+        A sponsor gets the data that it collects, so allowing a member also confirms it. Raises HydraError.
         """
-        member = self._person(name)
-        if member.is_removed:
-            raise HydraError(f"{member.name} has been removed", remedy="to admit them again: hydra-node host invite")
-        return self._with_member(replace(member, may_sponsor=may_sponsor))
+        member = self._current_person(name)
+        is_confirmed = member.is_confirmed or may_sponsor
+        return self._with_member(replace(member, may_sponsor=may_sponsor, is_confirmed=is_confirmed))
+
+    def confirm(self, *names: str) -> Self:
+        """Return a copy of the book in which the members with these names or addresses are confirmed.
+
+        Raises HydraError if one of them is unknown or has been removed.
+        """
+        book = self
+        for name in names:
+            book = book._with_member(replace(self._current_person(name), is_confirmed=True))
+        return book
 
     def remove(self, name: str) -> Self:
         """Return a copy of the book in which a member is marked as removed. Raises HydraError.
@@ -250,6 +269,8 @@ class MemberBook(msgspec.Struct, frozen=True):
                 members[member.key] = replace(theirs, name=_unique(theirs.name, taken))
             elif theirs.is_removed and theirs.invitation >= mine.invitation:
                 members[member.key] = replace(mine, is_removed=True, may_sponsor=False)
+            elif theirs.is_confirmed and theirs.invitation == mine.invitation:
+                members[member.key] = replace(mine, is_confirmed=True)
         return replace(self, members=tuple(members.values()), invitations=tuple(invitations.values()))
 
     def _person(self, name: str) -> GroupMember:
@@ -257,6 +278,13 @@ class MemberBook(msgspec.Struct, frozen=True):
         member = self.named(name)
         if member.is_service:
             raise HydraError(f"the {member.name} is a part of the host, and not a person", remedy="name a member")
+        return member
+
+    def _current_person(self, name: str) -> GroupMember:
+        """Return the member with this name or address. Raises HydraError as `_person` does, or if it was removed."""
+        member = self._person(name)
+        if member.is_removed:
+            raise HydraError(f"{member.name} has been removed", remedy="to admit them again: hydra-node host invite")
         return member
 
     def _with_member(self, changed: GroupMember) -> Self:

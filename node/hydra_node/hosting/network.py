@@ -94,6 +94,7 @@ class MemberStatus:
         name: What the host calls it. "page" stands for the browsers that train.
         state: That of its `Computer`, which is "ready", "training", "paused" or "away"; or else "removed".
         reason: Why it is in that state, or "". For the page, this describes the tabs that people lend.
+        confirmed: Whether the host's owner has confirmed it, so that it may train and get a job's data.
         may_sponsor: Whether it may open jobs and campaigns.
         samples: The training samples for which it has been paid.
         items: The items of data that it has submitted.
@@ -107,6 +108,7 @@ class MemberStatus:
     name: str
     state: str
     reason: str
+    confirmed: bool
     may_sponsor: bool
     samples: int
     items: int
@@ -335,6 +337,7 @@ class HostedNetwork:
                     name=member.name,
                     state="removed" if member.is_removed else state,
                     reason=reason,
+                    confirmed=member.is_confirmed,
                     may_sponsor=member.may_sponsor,
                     samples=done.samples,
                     items=done.items,
@@ -364,8 +367,31 @@ class HostedNetwork:
             raise InvalidOptionError(f"invalid --people {people}", expected=f"{0 if uses else 1} to {MAX_PLACES}")
         return self._links(self._invite(uses, people, name=name), self.status().addresses)
 
+    def confirm(self, *members: str) -> list[str]:
+        """Let members' computers train, and so get the data of the jobs in which they do, and return their names.
+
+        Whoever has a link can join under any name, so first check that each computer belongs to somebody in your group.
+
+        Args:
+            *members: The members' names or addresses. Without any, all computers that wait are confirmed, after a
+                question that lists them.
+
+        Raises:
+            HydraError: There is no such member, it has been removed, or the user declines.
+        """
+        self._require_running()
+        book = self._book()
+        book.confirm(*members)  # checks the names
+        chosen = [book.named(each) for each in members] or book.waiting
+        names = [each.name for each in chosen]
+        if chosen and not members:
+            self._session.confirm(f"May each of these computers get your group's data? {', '.join(names)}")
+        for member in chosen:  # only those that were listed, and none that has come meanwhile
+            self._rpc().request(operator_api.CONFIRM, member.account)
+        return names
+
     def allow(self, member: str, *, may_sponsor: bool = True) -> None:
-        """Let a member open jobs and campaigns. At first, only the host's owner may.
+        """Let a member open jobs and campaigns. At first, only the host's owner may. This also confirms the member.
 
         Args:
             member: The member's name or address.

@@ -15,6 +15,8 @@ It takes the numbers of computers and of people to admit, whether it is for the 
 """
 ALLOW = "hydra_allow"
 """The method that sets whether a member may open jobs. It takes the member's name or address, and a boolean."""
+CONFIRM = "hydra_confirm"
+"""The method that confirms a member's computer, which may then get data. It takes the member's name or address."""
 REMOVE = "hydra_remove"
 """The method that removes a member. It takes the member's name or address."""
 REVOKE = "hydra_revoke"

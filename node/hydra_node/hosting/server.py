@@ -43,7 +43,7 @@ from hydra_node.hosting.endpoint import Caller, ChainEndpoint
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.member_api import MAX_GAS, MemberApi, MemberBudget, Methods
 from hydra_node.hosting.members import GroupMember, HostService, MemberBook
-from hydra_node.hosting.operator_api import ALLOW, INVITE, REMOVE, REVOKE, STATE, HostState
+from hydra_node.hosting.operator_api import ALLOW, CONFIRM, INVITE, REMOVE, REVOKE, STATE, HostState
 from hydra_node.hosting.reach import NetworkSurvey
 from hydra_node.hosting.recovery import backups, replacement
 from hydra_node.hosting.recovery.chain_record import ChainRecord
@@ -54,7 +54,7 @@ from hydra_node.p2p.admission import MemberEntry, MemberFilter, Membership
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.tasks import in_background, race
-from hydra_node.roles.participant.computers import Computer, ComputerState
+from hydra_node.roles.participant.computers import UNCONFIRMED, Computer, ComputerState
 from hydra_node.roles.participant.membership import is_valid_name
 from hydra_node.system.filesystem import write_private
 from hydra_node.system.routes import mdns
@@ -107,11 +107,19 @@ class ComputerReports:
     def computers(self, book: MemberBook, now: float) -> list[Computer]:
         """Return the state of each member's computer, followed by those of the browser tabs that are still open.
 
-        A computer that has not reported recently is listed as away. The host's own services are left out.
+        A computer that has not reported recently is listed as away. One that has not been confirmed is never ready,
+        whatever it reports. The host's own services are left out.
         """
-        members = [self._latest(each.name, now) for each in book.current if not each.is_service]
+        members = [self._describe(each, now) for each in book.current if not each.is_service]
         recent = [report for report, heard_at in self._reports.values() if now - heard_at < EXPIRY_SECONDS]
         return members + [each for each in recent if each.is_tab]
+
+    def _describe(self, member: GroupMember, now: float) -> Computer:
+        latest = self._latest(member.name, now)
+        if member.is_confirmed:
+            return latest
+        state = ComputerState.AWAY if latest.state is ComputerState.AWAY else ComputerState.PAUSED
+        return replace(latest, state=state, reason=UNCONFIRMED)
 
     def _latest(self, name: str, now: float) -> Computer:
         if (name, False) not in self._reports:
@@ -299,7 +307,10 @@ class RunningHost:
             book.save(self._folder.members_file)
         self._book = book
         owner = book.owner
-        entries = {each.key: MemberEntry(each.account, each.is_service or each is owner) for each in book.current}
+        entries = {
+            each.key: MemberEntry(each.account, each.is_service or each is owner, is_waiting=not each.is_confirmed)
+            for each in book.current
+        }
         entries[self._operator_key] = MemberEntry(is_host=True)
         if entries != self._admission.members:
             self._admission.update(entries)
@@ -397,13 +408,16 @@ class RunningHost:
         async def allow(name: str, may_sponsor: bool) -> None:
             self._change(partial(self._book.allow, name, may_sponsor=may_sponsor))
 
+        async def confirm(name: str) -> None:
+            self._change(partial(self._book.confirm, name))
+
         async def remove(name: str) -> None:
             self._change(partial(self._book.remove, name))
 
         async def revoke(number: int) -> None:
             self._change(partial(self._book.revoke, number))
 
-        return {STATE: state, INVITE: invite, ALLOW: allow, REMOVE: remove, REVOKE: revoke}
+        return {STATE: state, INVITE: invite, ALLOW: allow, CONFIRM: confirm, REMOVE: remove, REVOKE: revoke}
 
     def _change(self, changed: Callable[[], MemberBook]) -> None:
         try:

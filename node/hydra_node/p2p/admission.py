@@ -50,10 +50,20 @@ class MemberEntry(NamedTuple):
     Attributes:
         account: The member's checksummed address on the chain, if it has one.
         is_host: Whether the member is the host's owner or one of its services, which may read all data.
+        is_waiting: Whether the host's owner has yet to confirm the member. Until then, it may read no private data.
     """
 
     account: str = ""
     is_host: bool = False
+    is_waiting: bool = False
+
+    @property
+    def confirmed_account(self) -> str:
+        """The account whose rights to private data the member has, or "" while it waits to be confirmed.
+
+        The chain alone cannot tell: a member that was removed, and has joined again, still has its earlier seats there.
+        """
+        return "" if self.is_waiting else self.account
 
 
 class MemberFilter:

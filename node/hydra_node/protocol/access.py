@@ -9,6 +9,8 @@ the chain entitles that member to it. So a test set, or a file that the node fet
     a campaign's scored submissions, and a reference that repeats some       its sponsor
     a running campaign's submissions, from the validator that holds them     its sponsor
 
+A member that the host's owner has not confirmed yet gets only what every member gets.
+
 Anybody can write another person's CID on the chain, so merely naming a file must not entitle anybody to it. The
 validator therefore accepts a job only once its sponsor has proved that it has every block of the inputs, and scores a
 submission only once its payer has proved the same (`BlockExchange.require_possession`). A node trusts the CIDs that the
@@ -55,6 +57,8 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.jobs.registration import enrollment_of
 
+AWAITING_CONFIRMATION = "this computer waits for the organizer to confirm it"
+"""Why a computer that has joined a hosted network does not train yet, as its owner is told."""
 _READ_SECONDS = 2.0  # for a document whose root is stored, but perhaps not the rest
 
 _log = logging.getLogger(__name__)
@@ -106,7 +110,13 @@ def may_read_rows(host: Host, client: ChainClient, job_id: int, peer: PeerId) ->
     if admission is None:
         return True
     member = admission.own_entry if peer == host.peer_id else admission.entry_of(peer)
-    return member is not None and (member.is_host or member.account in row_readers(client, job_id))
+    return member is not None and (member.is_host or member.confirmed_account in row_readers(client, job_id))
+
+
+def awaits_confirmation(host: Host) -> bool:
+    """Return whether a hosted network's latest member list says that this node's member has not been confirmed yet."""
+    member = host.node.admission.own_entry if host.node.admission else None
+    return member is not None and member.is_waiting
 
 
 async def require_reader(host: Host, client: ChainClient, job_id: int) -> None:
@@ -118,6 +128,8 @@ async def require_reader(host: Host, client: ChainClient, job_id: int) -> None:
     if host.node.admission is None:
         return
     await host.node.admission.wait_until_known()
+    if awaits_confirmation(host):
+        raise NotEntitledError(f"{AWAITING_CONFIRMATION}, and gets no data until then", remedy="ask the organizer")
     await asyncio.to_thread(client.history.refresh)
     if not may_read_rows(host, client, job_id, host.peer_id):
         opened = opening_event(client.history, job_id)

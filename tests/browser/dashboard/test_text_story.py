@@ -83,8 +83,10 @@ def test_a_member_trains_on_the_organizers_texts(tmp_path: Path) -> None:
         for setting, value in {"priority": "normal", "busy_limit": "1", "on_battery": "yes", "threads": "1"}.items():
             as_member("config", "set", setting, value)
         as_member("volunteer", "start", link, "--name", "Ann", "--yes")
+        organizer.sees("#people-computers", "One computer waits for you")
+        organizer.press("Confirm: Ann")
         as_member("volunteer", "pause")
-        organizer.sees("#people-computers tr:has-text('Ann')", "paused")
+        organizer.sees("#people-computers tr:has-text('Ann')", "paused by its owner")
         organizer.press("Let it start collections and jobs: Ann")
         organizer.press("Stop letting it start work: Ann")
 

@@ -111,6 +111,7 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
     run_in(home, "config", "set", "cpu_limit", "0.02")  # so that the job outlasts the pause
     command(home, *start)
     client = Client(Config.load(home=home))
+    host.network.confirm(client.address)
     process = psutil.Process(reaches(client, "waiting").pid)
     command(home, *start)
     assert reaches(client, "waiting").pid == process.pid
@@ -175,6 +176,7 @@ def test_a_member_starts_at_login_without_a_keyring(host: Hosted, home: Path) ->
     Client(Config(home=home), password=PASSWORD).create_wallet()  # for a public chain, and never unlocked
     client = Client(Config(home=home))
     client.volunteer.start(host.network.invite().link)
+    host.network.confirm(client.address)
     client.volunteer.start_at_login()
     psutil.Process(reaches(client, "waiting").pid).kill()
     reaches(client, "stopped", "killed")

@@ -114,7 +114,7 @@ async def test_nothing_is_spent_on_a_public_chain(fetch: Fetch, tmp_path: Path) 
 
 
 async def test_the_dashboard_of_another_network_cannot_manage_the_group_of_its_home(fetch: Fetch) -> None:
-    for kind in ("show_link", "remove_person", "invite", "allow_member"):
+    for kind in ("show_link", "remove_person", "invite", "allow_member", "confirm_computers"):
         status, _, text = await fetch("POST", "/commands", WITH_KEY, json.dumps({"kind": kind, "name": "1"}))
         assert status == 400 and "only the page of this network's host" in text
 

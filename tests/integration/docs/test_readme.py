@@ -166,6 +166,7 @@ def test_a_group_trains_on_what_a_phone_gave(reader: Terminal, texts: Texts, tmp
         started = reader.run(HOST)
         link = printed_link(started)
         member.run([command.replace("GROUP_LINK", link) for command in JOIN])
+        reader.run(["hydra-node host confirm"])
         reader.run(TRAIN_TOGETHER)
 
         assert "to show the code for phones" in reader.run(COLLECT)

@@ -68,7 +68,7 @@ def check_network(host, written):
     assert people.keys() == homes.printed(written)["people"].keys()
     assert [name for name, state in people.items() if state == "CONFIRMED"] == ["Ada", "Bola"]
     [member] = [each for each in host.network.members() if each.name == "mo"]
-    assert member.samples > 0 and member.earned_wei > 0
+    assert member.confirmed and member.samples > 0 and member.earned_wei > 0
     assert pull_voices_anew(host.owner, written) == homes.read_rows(written / "expected-voices.parquet")
 
 

@@ -47,6 +47,10 @@ def test_a_group_trains_and_collects_without_a_password_or_a_word_of_money(
         link = printed_link(run(host, "host", "start", "--not-at-boot", "--address", "127.0.0.1", *ports)).strip("'")
         run(ann, "volunteer", "start", link, "--name", "ann", agrees=True)
         run(ann, "volunteer", "start", link, "--at-login")
+        assert "ask the organizer to confirm ann" in printed[1].lower()
+        run(host, "host", "status")
+        assert "waiting for you: ann" in printed[-1]
+        assert "confirmed ann" in run(host, "host", "confirm", agrees=True)
 
         job = ("--model=mlp", "--data", table, "--label=label", "--steps=4", "--min-trainers=1")
         run(host, "job", "create", *job, "--out", tmp_path / "model", agrees=True)

@@ -69,12 +69,13 @@ def run_on(switch: Switch, computer: int, home: Path, *arguments: object) -> str
 
 
 @contextlib.contextmanager
-def volunteers(switch: Switch, folder: Path, link: str) -> Iterator[list[str]]:
-    """Have both members volunteer with a link, and yield their accounts."""
+def volunteers(switch: Switch, host: Hosted, folder: Path, link: str) -> Iterator[list[str]]:
+    """Have both members volunteer with a link, confirm them, and yield their accounts."""
     with contextlib.ExitStack() as stack:
         for computer, name in MEMBERS.items():
             stack.callback(run_on, switch, computer, folder / name, "volunteer", "stop")
             run_on(switch, computer, folder / name, "volunteer", "start", link, "--name", name, "--yes")
+        run_on(switch, HOST, host.home, "host", "confirm", *MEMBERS.values())
         yield [Client(Config.load(home=folder / name), password=PASSWORD).address for name in MEMBERS.values()]
 
 
@@ -134,7 +135,7 @@ def test_a_proxy_carries_a_whole_network(switch: Switch, tmp_path: Path, monkeyp
         monkeypatch.setenv("SSL_CERT_FILE", str(authority))
         assert "warning" not in run_on(switch, HOST, host.home, "host", "status")
 
-        accounts = stack.enter_context(volunteers(switch, tmp_path, link))
+        accounts = stack.enter_context(volunteers(switch, host, tmp_path, link))
         with switch.joined(ANN):
             assert "through its proxy" in run_in(tmp_path / "ann", "doctor", timeout=COMMAND_SECONDS).stdout
 
@@ -162,7 +163,7 @@ def test_members_go_on_when_the_hosts_address_changes(switch: Switch, host: Host
     with phone_in_the_room(switch, invitation.page_link) as phone:
         shows(join_page(phone, invitation.page_link, "Ada"), "#person-name", "Ada")
     own_link = host.network.person_link("Ada")
-    with volunteers(switch, tmp_path, invitation.link) as accounts:
+    with volunteers(switch, host, tmp_path, invitation.link) as accounts:
         training = TrainingOptions(steps=200, min_trainers=2)
         data = table(tmp_path / "rows.csv", seed=1)
         job = host.owner.create_job(

@@ -53,6 +53,30 @@ def test_a_removed_member_cannot_return_with_its_link_even_in_a_new_wallet() -> 
     assert [each.name for each in admitted(book.invite(LATER, 1), LATER, 1, "eve").current] == ["ann", "eve"]
 
 
+def test_everybody_but_the_owner_waits_to_be_confirmed_also_after_a_removal() -> None:
+    book = admitted(MemberBook().invite(OWN, 1, is_for_owner=True), OWN, 1, "teacher").invite(CLASS, 5)
+    book = admitted(admitted(book, CLASS, 2, "eve"), CLASS, 3).add_service(HostService.PAGE, b"p", "0xp", 0)
+    assert [each.name for each in book.waiting] == ["eve", "ann"]
+    assert [each.name for each in admitted(book.confirm("Eve"), CLASS, 2, "eve").waiting] == ["ann"]
+    assert book.allow("eve", may_sponsor=False).waiting == book.waiting
+    assert book.allow("eve", may_sponsor=True).allow("eve", may_sponsor=False) == book.confirm("eve")
+
+    removed = book.confirm("eve", "ann").remove("eve")
+    with pytest.raises(HydraError, match="has been removed"):
+        removed.confirm("eve")
+    returned = admitted(removed.invite(LATER, 1), LATER, 2, "eve")
+    assert [each.name for each in returned.merged(book.confirm("eve")).waiting] == ["eve"]
+    assert not book.merged(book.confirm("eve", "ann")).waiting and not book.confirm("eve", "ann").merged(book).waiting
+
+
+def test_the_members_of_an_earlier_release_are_confirmed(tmp_path: Path) -> None:
+    file = tmp_path / "members.json"
+    admitted(MemberBook().invite(CLASS, 1), CLASS, 1).save(file)
+    assert MemberBook.load(file).waiting
+    file.write_text(file.read_text().replace(',"is_confirmed":false', ""))
+    assert MemberBook.load(file).named("ann").is_confirmed
+
+
 def test_only_the_owner_may_sponsor_until_it_allows_a_member_and_a_removal_ends_that() -> None:
     book = admitted(MemberBook().invite(OWN, 1, is_for_owner=True), OWN, 1, "teacher")
     book = admitted(book.invite(CLASS, 5), CLASS, 2, "eve")

@@ -62,11 +62,13 @@ class MemberStanding(msgspec.Struct, frozen=True):
         may_sponsor: Whether the account may open jobs and campaigns.
         name: What the host calls the account, or "" if it is not a member.
         owner: What the host calls its own owner, who can allow the account to sponsor.
+        is_confirmed: Whether the owner has confirmed the account's computer, which may then train.
     """
 
     may_sponsor: bool
     name: Annotated[str, Meta(max_length=2 * MAX_NAME_LENGTH)]
     owner: Annotated[str, Meta(max_length=2 * MAX_NAME_LENGTH)]
+    is_confirmed: bool = True
 
 
 class HostResources(msgspec.Struct, frozen=True):

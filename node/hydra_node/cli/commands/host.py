@@ -94,8 +94,10 @@ def status(client: Client, output: Output) -> None:
     _show_status(output, found, [*reach, f"log: {found.log}"])
     omitted = () if output.as_json else ("credits_wei", "address")
     columns = [field.name for field in fields(MemberStatus) if field.name not in omitted]
-    members = [[getattr(each, name) for name in columns] for each in network.members()]
-    output.table("members", columns, members, "", HYDRA_TOKEN)
+    members = network.members()
+    output.table("members", columns, [[getattr(each, name) for name in columns] for each in members], "", HYDRA_TOKEN)
+    if waiting := [each.name for each in members if not each.confirmed and each.state != "removed"]:
+        output.note(f"waiting for you: {', '.join(waiting)}. To let them train, run: hydra-node host confirm")
     rows = [(each.number, each.uses_left, each.places_left) for each in found.invitations]
     output.table("invitations", ("invitation", "computers_left", "people_left"), rows, "no invitation is open")
 
@@ -115,6 +117,23 @@ def invite(
     _show_invitation(output, HostedNetwork(client).invite(uses, people), by_address)
 
 
+def confirm(
+    members: Annotated[list[str] | None, typer.Argument(help="Names or addresses. Default: all that wait.")] = None,
+    *,
+    client: Client,
+    output: Output,
+) -> None:
+    """Let computers that have joined train, and so get your group's data.
+
+    Whoever has the link can join under any name, so confirm only computers whose owners you know.
+
+    Example: hydra-node host confirm ann
+    """
+    confirmed = HostedNetwork(client).confirm(*members or ())
+    text = f"confirmed {', '.join(confirmed)}" if confirmed else "no computer waits"
+    output.event("confirmed", text, members=confirmed)
+
+
 def allow(
     member: Annotated[str, typer.Argument(help="A member's name or address.")],
     revoke: Annotated[bool, typer.Option("--revoke", help="Take the permission back. Open jobs go on.")] = False,
@@ -124,7 +143,8 @@ def allow(
 ) -> None:
     """Let a member open jobs and campaigns. At first, only you may.
 
-    A sponsor decides what the volunteers' computers train on, and what the phones' page asks for.
+    A sponsor decides what the volunteers' computers train on, and what the phones' page asks for. Allowing a member
+    also confirms its computer.
 
     Example: hydra-node host allow ann
     """
@@ -195,6 +215,9 @@ def _show_invitation(output: Output, invitation: InvitationLinks, by_address: bo
         lines.append("For a phone that does not find the page, run: hydra-node host start --by-address")
     lines.append(f"\nUp to {pluralize(invitation.uses_left, 'computer')} can train. Send this only to your group:\n")
     lines.append(f"    hydra-node volunteer start {quote(invitation.link)}")
+    lines.append(
+        "\nA computer gets data only once you have confirmed it, on your page or with: hydra-node host confirm"
+    )
     if not output.as_json:
         stop_spinner()
         segno.make_qr(page_link).terminal(compact=True)

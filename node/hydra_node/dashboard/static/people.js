@@ -4,6 +4,7 @@ import { command, startTask } from "./api.js";
 import { at, bdi, buttonBar, disclosure, h, hint, inlineRow, panel, paragraph, show, table, update } from "./dom.js";
 import { capitalized, count } from "./format.js";
 import { button, progress } from "./tasks.js";
+import { waitingComputers } from "./waiting_computers.js";
 
 const PERSON_STATES = { unconfirmed: "waits for you", confirmed: "confirmed", removed: "removed" };
 const CERTIFICATE_ADVICE = `The phone warns that the page is not private, because this computer has made its own
@@ -163,7 +164,7 @@ function memberButtons({ name, address, may_sponsor: maySponsor, is_owner: isOwn
 }
 
 /** Create the panel that says which computers can train, or why not. With `members`, it also offers to manage them. */
-export function computersPanel({ computers }, volunteering, members = []) {
+export function computersPanel({ computers, waiting_computers: waiting = [] }, volunteering, members = []) {
   const ofMember = (content) => (computer) => {
     const member = !computer.is_tab && members.find((each) => each.name === computer.name);
     return member ? content(member) : "";
@@ -175,6 +176,7 @@ export function computersPanel({ computers }, volunteering, members = []) {
   ];
   return panel(
     "Computers",
+    waitingComputers(waiting),
     table("Computers", [...COMPUTER_COLUMNS, ...(members.length > 0 ? memberColumns : [])], computers),
     hint(
       "The best speech model needs laptops with Hydra installed. For a smaller one, a confirmed person can lend a laptop by opening their link on it, and pressing “Start computing”.",

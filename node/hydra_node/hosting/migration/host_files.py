@@ -71,4 +71,4 @@ def _convert_members(folder: HostFolder, report: Listener) -> None:
     MemberBook(members, invitations).save(folder.members_file)
     if (others := len(joined) - 1) > 0:  # one is the owner
         text = f"{pluralize(others, 'member')} of Hydra 0.5 must upgrade and join again, and phones need the new link"
-        report(Notice(text))
+        report(Notice(f"{text}. Confirm the computers once they have joined: hydra-node host confirm"))

@@ -390,7 +390,7 @@ class BlockExchange:
             return
         if self._node.client_mode:  # it does not know who may have the block, so it must not seem to refuse
             raise BlockUnavailableError(f"block {cid} is not served here")
-        if member is None or not await self._serving.run(peer, self.allows, member.account, cid):
+        if member is None or not await self._serving.run(peer, self.allows, member.confirmed_account, cid):
             raise BlockRefusedError(f"block {cid} is not for this member")
 
     async def _prove_possession(self, peer: PeerId, message: Message) -> Message:

@@ -21,19 +21,19 @@ from hydra_node.p2p.transport.peerstore import PeerStore
 
 log = logging.getLogger(__name__)
 
-PROTOCOL = "members/1"
+PROTOCOL = "members/2"
 HOLD_SECONDS = 120.0
 """The most seconds for which a hosted network's host delays its answer to a request for the member list.
 
 The host answers as soon as its list differs from the requester's copy (long polling).
 """
 PAUSE_SECONDS = 0.25  # so that a host which answers at once cannot keep a member busy
-_ENTRY = struct.Struct(f"{PUBLIC_KEY_SIZE}s42s?")  # the key, the account as text, and whether it is the host's
+_ENTRY = struct.Struct(f"{PUBLIC_KEY_SIZE}s42s??")  # the key, and the fields of a `MemberEntry`
 
 
 def _encode(admission: MemberFilter) -> bytes:
     entries = sorted(admission.members.items())
-    return b"".join(_ENTRY.pack(key, each.account.encode("latin-1"), each.is_host) for key, each in entries)
+    return b"".join(_ENTRY.pack(key, account.encode("latin-1"), *flags) for key, (account, *flags) in entries)
 
 
 def _digest(admission: MemberFilter) -> bytes:
@@ -95,4 +95,4 @@ def _decode(response: Message) -> dict[bytes, MemberEntry]:
     if size > MAX_MEMBERS * _ENTRY.size or size % _ENTRY.size:
         raise MalformedFrameError(f"the list of members has {size} bytes", expected=f"up to {MAX_MEMBERS} entries")
     entries = _ENTRY.iter_unpack(response.payload)
-    return {key: MemberEntry(account.rstrip(b"\0").decode("latin-1"), is_host) for key, account, is_host in entries}
+    return {key: MemberEntry(account.rstrip(b"\0").decode("latin-1"), *flags) for key, account, *flags in entries}

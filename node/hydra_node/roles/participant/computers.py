@@ -27,6 +27,8 @@ REPORT_SECONDS = 3.0
 MAX_TEXT_LENGTH = 160
 MAX_CORES = 1024
 MAX_NAMED = 6  # in one line, which must stay readable for a whole class
+UNCONFIRMED = "waits for the organizer to confirm it"
+"""The reason that a host gives for a computer which may not train yet."""
 _PROBE_BYTES, _PROBES, _MEASURE_SECONDS = 128 << 10, 3, 6 * 3600
 
 log = logging.getLogger(__name__)

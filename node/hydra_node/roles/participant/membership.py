@@ -125,6 +125,19 @@ def require_permission_to_sponsor(session: Session) -> None:
     )
 
 
+def describe_wait(session: Session) -> str:
+    """Return the sentence that tells a member that its computer waits to be confirmed, or "" if it does not wait."""
+    standing = _fetch_standing(session, session.address)
+    if standing.is_confirmed:
+        return ""
+    # As above, a hostile host must not be able to put anything else into the command.
+    name = standing.name if is_valid_name(standing.name) else session.address
+    return (
+        f"This computer trains once the organizer has confirmed it. Ask the organizer to confirm {name} on the People "
+        f"page, or to run: hydra-node host confirm {quote(name)}"
+    )
+
+
 def fetch_name(session: Session, account: str) -> str:
     """Ask the host for the name of the member with the address `account`. An unknown one is "a former member"."""
     name = _fetch_standing(session, parse_address(account)).name

@@ -174,7 +174,10 @@ def _configure_hosted(session: Session, offered: InvitationLink, name: str, *, r
         session.note(membership.TRUST_NOTICE)
     if not (is_same_host and session.wallet_name in session.member_keys(offered.host_key).names()):
         session.confirm(f"Join the network at {offered.addresses[0]} as {name!r}?")
-    return enter_hosted(session, offered, name)
+    client = enter_hosted(session, offered, name)
+    if wait := membership.describe_wait(session):
+        session.note(wait)
+    return client
 
 
 def check_can_join_host(session: Session, *, replace: bool) -> None:

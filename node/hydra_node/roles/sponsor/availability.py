@@ -15,7 +15,7 @@ from hydra_node.devnet import network_file, workers
 from hydra_node.devnet.network import Devnet
 from hydra_node.events import Notice, Topic
 from hydra_node.protocol.terms import Offer
-from hydra_node.roles.participant.computers import count_trainers, describe_computers, fetch_computers
+from hydra_node.roles.participant.computers import UNCONFIRMED, count_trainers, describe_computers, fetch_computers
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
@@ -119,6 +119,8 @@ def _warn_of_absent_computers(session: Session, demand: TrainerDemand) -> None:
     if computers and count_trainers(computers, takes_tabs=demand.takes_tabs) < demand.trainers:
         needed = pluralize(demand.trainers, "computer") + (", or a person's browser tab" if demand.takes_tabs else "")
         text = f"warning: the job will wait until it has {needed}: {describe_computers(computers)}"
+        if any(each.reason == UNCONFIRMED for each in computers):
+            text += ". To confirm computers, the organizer opens the People page, or runs: hydra-node host confirm"
         session.report(Notice(text, Topic.UNSERVED))
 
 

@@ -29,6 +29,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol import settlements
+from hydra_node.protocol.access import AWAITING_CONFIRMATION, awaits_confirmation
 from hydra_node.protocol.jobs import certification_timing, registration
 from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.estimate import estimate
@@ -298,6 +299,7 @@ class Trainer:
         """Wait for the committee, then stake, bind the peer to the wallet and join, unless that is done."""
         client = self._client
         spec = self.job.spec
+        await self._until_confirmed()
         if not lifecycle.job_state(client.history, self._job_id).started_at:
             self._report(Notice(f"job {self._job_id}: waiting for validators to accept it", Topic.AWAITING_COMMITTEE))
             await lifecycle.wait_for(client, self._job_id, lambda job: job.started_at, "it started")
@@ -318,6 +320,18 @@ class Trainer:
             raise RpcUnavailableError(f"the endpoint does not show yet that this wallet has joined {name}")
         rate = self.job.terms.rate_per_sample
         self._report(Joined(text, steps=spec.steps, rate_wei=rate))
+
+    async def _until_confirmed(self) -> None:
+        """On a hosted network, wait until the organizer has confirmed this computer, which cannot join before."""
+        admission = self._host.node.admission
+        if admission is None:
+            return
+        await admission.wait_until_known()
+        if awaits_confirmation(self._host):
+            self._report(Notice(f"paused: {AWAITING_CONFIRMATION}", Topic.PAUSED))
+            while awaits_confirmation(self._host):
+                await admission.next_update()
+            self._report(Notice("the organizer has confirmed this computer", Topic.RESUMED))
 
     @contextlib.asynccontextmanager
     async def _online(self) -> AsyncIterator[None]:

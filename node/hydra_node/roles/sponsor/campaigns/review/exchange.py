@@ -55,7 +55,7 @@ async def serve_votes(host: Host, history: EventStore, ledger: ReviewLedger) -> 
 
     def answer(member: MemberEntry, message: Message) -> Message:
         campaign, since = msgspec.msgpack.decode(message.body, type=_Request)
-        if member.account != opening_event(history, campaign).sponsor:
+        if member.confirmed_account != opening_event(history, campaign).sponsor:
             raise HydraError(f"only its sponsor can review campaign {campaign}")
         if message.payload:
             decisions = msgspec.msgpack.decode(message.payload, type=list[_Decision])
