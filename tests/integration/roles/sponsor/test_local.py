@@ -20,7 +20,9 @@ from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions, 
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
 from hydra_node.compute.exact.graph import Graph
+from hydra_node.compute.spec import Provenance, TrainingSpec
 from hydra_node.p2p.host import Host
+from hydra_node.roles.sponsor.jobs import local
 from hydra_node.runner import local_training
 from tests.support.commands import PASSWORD, Command, client_of, run_in, started, until
 from tests.support.model_cards import predictions
@@ -132,6 +134,30 @@ def test_a_crashed_run_resumes_only_for_the_same_request(newcomer, table, seen, 
     assert not any("resuming" in each.message for each in seen)
     assert newcomer.train_locally(table, tmp_path / "resumed").cid == whole.cid
     assert "resuming after step 7" in map(str, seen)
+
+
+@pytest.mark.parametrize(
+    ("changes", "revision", "continues"),
+    [
+        ({}, "", True),
+        ({"first_gradient": "f" * 64}, "abc", True),
+        ({"first_gradient": "f" * 64}, "", False),
+        ({"first_gradient": "f" * 64, "provenance": Provenance(model="base", revision="new")}, "abc", False),
+        ({"dataset": "other"}, "abc", False),
+    ],
+)
+def test_a_model_that_is_traced_anew_continues_only_its_own_run(
+    newcomer, table, tmp_path, changes, revision, continues
+):
+    planned = newcomer.plan_job(table, local=True).spec
+    earlier = TrainingSpec.make(**planned).replace(provenance=Provenance(model="base", revision=revision))
+    folder = local._run_folder(tmp_path, table, earlier)
+    folder.mkdir()
+    local._first_spec(folder, earlier)
+    upgraded = earlier.replace(program="traced-anew", **changes)
+    assert (local._run_folder(tmp_path, table, upgraded) == folder) == continues
+    other_options = replace(table, training=replace(table.training, lr=0.001))
+    assert local._run_folder(tmp_path, other_options, upgraded) != folder
 
 
 def test_personal_data_stops_only_a_job_that_would_publish_it(newcomer, table, tmp_path):

@@ -19,7 +19,7 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import InvalidStateError, TrainState, checkpoint_buffers
 from hydra_node.compute.engine.state_cache import STATES_FOLDER, StateCache
 from hydra_node.compute.inputs import open_program
-from hydra_node.compute.spec import TrainingSpec, parse
+from hydra_node.compute.spec import InvalidSpecError, TrainingSpec, parse
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
@@ -87,7 +87,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
         async with open_store(session, inputs.all_sources(), store) as ipfs:
             planned = await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False)
             release_freed_memory()
-            folder = session.config.home / "local" / _run_name(request, planned.spec)
+            folder = _run_folder(session.config.home / "local", request, planned.spec)
             hint = Notice(f"repeat the request to resume, or delete {folder} to start over", Topic.INTERRUPTED)
             with _locked(folder), report_if_canceled(report, hint):
                 spec = _first_spec(folder, planned.spec)
@@ -96,7 +96,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
                 train = partial(_train, ipfs, planned._replace(spec=spec), folder, threads, report, states=states)
                 trained = await run_stoppable(partial(train, stops_early=request.early_stopping))
                 release_freed_memory()
-                exported = await _export(ipfs, trained, out, inputs.pseudonyms, report)
+                exported = await _export(ipfs, trained, out, inputs.pseudonyms, report, full_ngrams=request.full_ngrams)
             filesystem.discard(folder)
         return exported
 
@@ -180,12 +180,32 @@ def _run_name(request: JobRequest, spec: TrainingSpec) -> str:
     return hashlib.sha256(identity).hexdigest()[:32]
 
 
+def _run_folder(runs: Path, request: JobRequest, spec: TrainingSpec) -> Path:
+    """Return the folder of the interrupted run that a request continues, or else that of a new run.
+
+    An upgrade may trace a model as other graphs. Its first gradient or its revision on the hub then identifies it.
+    """
+    own = runs / _run_name(request, spec)
+    for file in () if own.exists() else sorted(runs.glob("*/spec.json")):
+        with contextlib.suppress(OSError, InvalidSpecError):  # another request's run may be damaged, or be ending now
+            earlier = parse(file.read_bytes())
+            is_same_job = file.parent.name == _run_name(request, earlier) and earlier.dataset == spec.dataset
+            origins = {(each.provenance.model, each.provenance.revision) for each in (earlier, spec)}
+            is_same_revision = len(origins) == 1 and bool(spec.provenance.revision)
+            is_same_model = earlier.first_gradient == spec.first_gradient or is_same_revision
+            if is_same_job and is_same_model and earlier.parameters == spec.parameters:
+                return file.parent
+    return own
+
+
 def _first_spec(folder: Path, planned: TrainingSpec) -> TrainingSpec:
     """Return the spec with which a run began. A new plan may differ, since its batch follows a measured speed."""
     file = folder / "spec.json"
     if not file.exists():
         write_private(file, planned.canonical_bytes())
-    return parse(file.read_bytes()).replace(provenance=planned.provenance)
+    return parse(file.read_bytes()).replace(
+        program=planned.program, first_gradient=planned.first_gradient, provenance=planned.provenance
+    )
 
 
 @contextlib.contextmanager
@@ -202,14 +222,20 @@ def _locked(folder: Path) -> Iterator[None]:
 
 
 async def _export(
-    ipfs: IpfsClient, trained: TrainedModel, out: Path, pseudonyms: Pseudonyms | None, report: Listener
+    ipfs: IpfsClient,
+    trained: TrainedModel,
+    out: Path,
+    pseudonyms: Pseudonyms | None,
+    report: Listener,
+    *,
+    full_ngrams: bool,
 ) -> ModelExported:
     """Compare a checkpoint with the baseline, and save the better one. If that fails, a repeated run resumes here."""
     report(Busy("waiting for the model's results"))
     with open_candidates(ipfs, trained, wants_trained=export.is_weights_file(out), pseudonyms=pseudonyms) as candidates:
         assessment = await asyncio.to_thread(lambda: candidates.assessment)
         report(Busy("waiting for the export"))
-        await export.write_model(candidates, out, outcome=None)
+        await export.write_model(candidates, out, outcome=None, full_ngrams=full_ngrams)
     await asyncio.to_thread(export.flush, out)  # the checkpoint is deleted next, and a power cut must not take both
     exported = export.describe_export(trained, assessment, out)
     report(exported)
