@@ -127,6 +127,7 @@ def test_only_true_confirms(tmp_path, answer) -> None:
     client = Client(Config(home=tmp_path), confirm=lambda _question: answer)
     client.session.signer = chain = MagicMock(currency=HYDRA_TOKEN)
     chain.token.balance_of.return_value = 10**20
+    chain.deployment = MagicMock(origin=None, loses_tokens_at=lambda _address: False)
     with pytest.raises(HydraError, match="not confirmed"):
         client.transfer(7, "0x" + "11" * 20)
     chain.operation.assert_not_called()

@@ -240,6 +240,7 @@ async def test_a_join_is_repeated_until_a_lagging_endpoint_shows_it(
     trainer = make_trainer(monkeypatch, TrainerOptions(tmp_path), events)
     monkeypatch.setattr("hydra_node.roles.trainer.agent.lifecycle.job_state", MagicMock())
     monkeypatch.setattr(agent, "registration", MagicMock())
+    monkeypatch.setattr(trainer._host.node, "admission", None)  # as on a public chain
     monkeypatch.setattr(trainer._client.history, "find", MagicMock(side_effect=[[], ["joined"]]))
 
     with pytest.raises(RpcUnavailableError):
