@@ -77,7 +77,7 @@ def test_all_wide_products_are_exact_for_the_largest_integers(
     monkeypatch: pytest.MonkeyPatch, extension: str, vendor: set[str]
 ) -> None:
     if not simd.target_has(extension):
-        pytest.skip(f"the processor lacks {extension}")
+        pytest.skip(f"the processor lacks {'AVX-512' if '512' in extension else 'AVX2'}")
     pretend(monkeypatch, {extension} | vendor)
     triple = binding.get_process_triple()
     machine = binding.Target.from_triple(triple).create_target_machine(
