@@ -66,6 +66,9 @@ class Host:
             subject = (request["params"][0]["to"].lower(), request["params"][0]["data"])
         if subject in self.lies:
             return json.dumps({"id": request["id"], "result": self.lies[subject]}).encode()
+        if subject == "hydra_standing":  # which only a host knows, and not its chain
+            standing = {"may_sponsor": False, "name": "ann", "owner": "eve"}
+            return json.dumps({"id": request["id"], "result": standing}).encode()
         return requests.post(self.chain_url, json=request).content
 
     def lie(self, deployment: Deployment, contract: str, view: str, kind: str, value: object) -> None:
