@@ -104,7 +104,7 @@ parts: ## list the parts of make verify
 	@echo $(VERIFY_PARTS)
 
 test-installed: $(DEV) ## install the last commit as the README says, with the newest libraries, and use it
-	$(PYTEST) --junitxml=build/junit/$@.xml $(DURATIONS) tests/toolchain/test_installed.py
+	$(PYTEST) --junitxml=build/junit/$@.xml $(DURATIONS) tests/toolchain/test_installed.py $(ARGS)
 
 test-attacks: $(NODE) ## play the known attacks on the protocol and print who gains and who loses
 	$(PYTEST) $(PARALLEL) tests/attacks tests/unit/validator/test_limits.py
