@@ -75,6 +75,7 @@ def test_second_machine_trains_after_two_commands(
                     patch.setenv("PYTHONPATH", str(ROOT / "tests/support" / system), prepend=os.pathsep)
                 joined = run_in(second, "join", link, "--yes")
                 assert joined.returncode == 0, joined.stderr
-                host.network.confirm()
+                with network.joined(0):  # the organizer confirms on the host
+                    host.network.confirm()
                 with started(second, "stake-and-train", "--stake", "100 HYDRA") as trainer:
                     until(trainer.stdout, "trained")
