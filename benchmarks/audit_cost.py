@@ -32,8 +32,8 @@ from benchmarks.support.virtual_committee import CHEAT, Cheating, Simulation
 from examples.demo.cluster import SPONSOR, Cluster, Node
 from harness.specs import UNKNOWN_DIGEST
 from hydra_node.compute.spec import TrainingSpec, parse
+from hydra_node.jobs.planning.plan import DEFAULT_AUDIT_RATE
 from hydra_node.protocol.jobs import certification_timing, deterrence, estimate, pricing
-from hydra_node.roles.sponsor.jobs.planning.plan import DEFAULT_AUDIT_RATE
 from hydra_node.system.supervisor import Event
 from hydra_validator.audit.timing import AuditTiming
 

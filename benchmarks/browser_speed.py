@@ -100,21 +100,21 @@ def _measure(engine: BrowserEngine, program: Program, turns: int) -> Iterator[Fi
 
 def _measure_speech(engine: BrowserEngine, archive: Path, folder: Path, turns: int) -> Iterator[Figure]:
     recordings = recognizers.unpack(archive, folder / "data") / "train"
-    with offline_ipfs(folder) as ipfs:
-        spec = plan_request(ipfs, model=SMALL_SPEECH_MODEL, data=str(recordings)).spec
-        program = open_program(ipfs, spec)
-        download = prepare_download(program)
-        model = FlatModel.of(program)
-        training, _ = open_samples(ipfs, program).split(spec)
-        uses = Counter[int]()
-        examples = {}
-        for samples in training.batches(spec.global_batch):
-            for batch in program.micro_batches(samples):
-                uses[batch.bucket] += 1
-                examples[batch.bucket] = batch
-        data = sharded.open_dataset(ipfs, Cid.parse(spec.provenance.dataset))
-        [column] = with_role(data.columns, "input")
-        clip_seconds = np.mean([len(row[column.name]) for row in data]) / audio.SAMPLE_RATE
+    ipfs = offline_ipfs(folder)
+    spec = plan_request(ipfs, model=SMALL_SPEECH_MODEL, data=str(recordings)).spec
+    program = open_program(ipfs, spec)
+    download = prepare_download(program)
+    model = FlatModel.of(program)
+    training, _ = open_samples(ipfs, program).split(spec)
+    uses = Counter[int]()
+    examples = {}
+    for samples in training.batches(spec.global_batch):
+        for batch in program.micro_batches(samples):
+            uses[batch.bucket] += 1
+            examples[batch.bucket] = batch
+    data = sharded.open_dataset(ipfs, Cid.parse(spec.provenance.dataset))
+    [column] = with_role(data.columns, "input")
+    clip_seconds = np.mean([len(row[column.name]) for row in data]) / audio.SAMPLE_RATE
 
     engine.load(download, cores=1)
     browser, native = np.zeros(turns), np.zeros(turns)

@@ -53,11 +53,11 @@ from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.shares import SampleCosts
 from hydra_node.compute.spec import TrainingSpec
+from hydra_node.jobs.planning.crowd import CROWD_SEATS, Crowd, LinkKind
 from hydra_node.models.hyperparameters import Defaults, ctc_defaults, optimizer_fields
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import AUTO_MODEL
 from hydra_node.protocol.jobs.estimate import UNPUNCHED_SHARE
-from hydra_node.roles.sponsor.jobs.planning.crowd import CROWD_SEATS, Crowd, LinkKind
 from hydra_node.system import allocator
 
 MODE = result.Mode.PAID
@@ -225,7 +225,7 @@ def main(argv: Sequence[str] | None = None) -> None:
             folder /= (
                 f"{hashlib.file_digest(file, 'sha256').hexdigest()[:12]}-{options.clips}-{Path(options.model).name}"
             )
-        ipfs = stack.enter_context(offline_ipfs(folder))
+        ipfs = offline_ipfs(folder)
         runs = SpeechRuns.open(ipfs, folder, options.archive, options.clips, options.model)
         for case, *both in measure(runs, options.cases, options.runs):
             for contender, figures in zip(("one", "hydra"), both, strict=True):

@@ -35,10 +35,10 @@ from benchmarks.support import result
 from harness.campaign_trial import load_models
 from harness.lots import Corpus, Lot
 from harness.skewed_campaign import SkewedCampaign
+from hydra_node.collection.review.comparing import Bought, compare
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
-from hydra_node.roles.sponsor.campaigns.review.comparing import Bought, compare
 from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import Encoder, fit_encoder
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign

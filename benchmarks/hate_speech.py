@@ -19,7 +19,7 @@ import psutil
 
 from benchmarks.support import hate_speech, result
 from benchmarks.support.hate_speech import Case, Part
-from hydra_node.roles.sponsor.campaigns.review.moderation import MODEL, Moderator
+from hydra_node.collection.review.moderation import MODEL, Moderator
 
 MODE = result.Mode.LOCAL
 

@@ -83,9 +83,9 @@ from hydra_node.daemon import pause
 from hydra_node.devnet.chains import CHAIN_ID
 from hydra_node.errors import HydraError
 from hydra_node.events import Topic
+from hydra_node.jobs.planning.crowd import MIN_SEATS
 from hydra_node.models.huggingface.base_model import locate
 from hydra_node.models.recipe import SMALL_SPEECH_MODEL
-from hydra_node.roles.sponsor.jobs.planning.crowd import MIN_SEATS
 from hydra_node.system import allocator
 from hydra_node.system.processes import KILL
 
@@ -321,16 +321,16 @@ def relayed_since(folder: Path, since: float) -> int:
 def simulate_homes(folder: Path, trained: Trained, relayed_share: float) -> float:
     """Return the seconds that the six homes should take, from the CPU time of a few steps' samples in this process."""
     spec = trained.spec
-    with offline_ipfs(folder / SPONSOR) as ipfs:
-        program = open_program(ipfs, spec)
-        training, _ = open_samples(ipfs, program).split(spec)
-        model, costs = build_model_within_memory(program), SampleCosts.of(program)
-        assert costs is not None, "the clips differ in length"
-        timed = training.draw_first(spec, TIMED_CLIPS)
-        model.gradient(timed)  # loads the kernels, and plans each graph
-        started = time.thread_time()
-        model.gradient(timed)
-        seconds = (time.thread_time() - started) * UNITS_PER_SAMPLE / costs.at(((0, TIMED_CLIPS),)).sum()
+    ipfs = offline_ipfs(folder / SPONSOR)
+    program = open_program(ipfs, spec)
+    training, _ = open_samples(ipfs, program).split(spec)
+    model, costs = build_model_within_memory(program), SampleCosts.of(program)
+    assert costs is not None, "the clips differ in length"
+    timed = training.draw_first(spec, TIMED_CLIPS)
+    model.gradient(timed)  # loads the kernels, and plans each graph
+    started = time.thread_time()
+    model.gradient(timed)
+    seconds = (time.thread_time() - started) * UNITS_PER_SAMPLE / costs.at(((0, TIMED_CLIPS),)).sum()
     departures = [int(share * spec.steps) for share in (PAUSED_AFTER, KILLED_AFTER)]
     leaving = [math.inf] * (len(HOMES) - len(departures)) + departures
     laptops = [Laptop(speed=CPU_LIMIT, leaves_at=step) for step in leaving]

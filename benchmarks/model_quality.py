@@ -48,16 +48,16 @@ from hydra_node.evaluation.curve import ValidationCurve, checkpoint_spacing
 from hydra_node.evaluation.holdout import Holdout
 from hydra_node.evaluation.results import Validation
 from hydra_node.evaluation.validation_text import describe_assessment, describe_examples
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
+from hydra_node.jobs.candidates import open_candidates
+from hydra_node.jobs.inputs import JobInputs
+from hydra_node.jobs.planning.drafting import gather
+from hydra_node.jobs.planning.plan import JobPlan, plan
+from hydra_node.jobs.request import JobRequest
+from hydra_node.jobs.trained_model import TrainedModel
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import AUTO_MODEL
 from hydra_node.models.saving import save_model
-from hydra_node.roles.sponsor.jobs.candidates import open_candidates
-from hydra_node.roles.sponsor.jobs.inputs import JobInputs
-from hydra_node.roles.sponsor.jobs.planning.drafting import gather
-from hydra_node.roles.sponsor.jobs.planning.plan import JobPlan, plan
-from hydra_node.roles.sponsor.jobs.request import JobRequest
-from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 
 MODE = result.Mode.PAID
 VOLUNTEERS = 16
@@ -91,7 +91,7 @@ class Figure(NamedTuple):
 class Trial:
     """One case with one seed."""
 
-    ipfs: IpfsClient
+    ipfs: Blocks
     columns: Sequence[Column]
     train: list[Row]
     test: list[Row]
@@ -211,7 +211,7 @@ def split(data: sharded.DatasetReader, rows: int, test_rows: int | None, seed: i
     return shuffled[held_out : held_out + rows], shuffled[:held_out]
 
 
-def _import(ipfs: IpfsClient, *sources: str, number: str = "") -> sharded.DatasetReader:
+def _import(ipfs: Blocks, *sources: str, number: str = "") -> sharded.DatasetReader:
     options = ReadOptions(keep_unused=False, keep_speakers=True, personal_data="keep")
     if number:
         options = replace(options, label=number, label_kind="number")
@@ -243,7 +243,8 @@ def main(argv: Sequence[str] | None = None) -> None:
 
     values = defaultdict(list)
     for path, seed in itertools.product(arguments.data, range(1, arguments.seeds + 1)):
-        with tempfile.TemporaryDirectory() as folder, offline_ipfs(Path(folder)) as ipfs:
+        with tempfile.TemporaryDirectory() as folder:
+            ipfs = offline_ipfs(Path(folder))
             data = _import(ipfs, *([str(path)] if path.exists() else str(path).split("+")), number=arguments.regress)
             train, test = split(data, arguments.rows, arguments.test_rows, seed)
             print(f"{path.name}, seed {seed}: {len(train):,} rows, and {len(test):,} to test", flush=True)

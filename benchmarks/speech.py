@@ -39,12 +39,12 @@ from harness import voices
 from harness.error_rates import word_error
 from harness.voices import Utterance
 from hydra_node import Client, Config, JobRequest
+from hydra_node.campaigns.reference import locate_models, read_located
 from hydra_node.datasets import audio
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
-from hydra_node.roles.sponsor.campaigns.reference import locate_models, read_located
 from hydra_node.system import allocator
 
 MODE = result.Mode.LOCAL

@@ -18,8 +18,8 @@ from examples.demo.facts import MissingDataError
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.sharded import open_dataset
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.huggingface.base_model import locate
 from hydra_node.models.hyperparameters import MAX_DEFAULT_BATCH
 from hydra_node.models.options import InvalidRequestError, Note
@@ -136,7 +136,7 @@ def _schedule(cluster: Cluster, plan: Event, given: argparse.Namespace, seconds:
     return Schedule(given.steps or math.ceil(steps), batch, split)
 
 
-async def export_and_read[T](cluster: Cluster, outcome: Outcome, read: Callable[[IpfsClient, TrainingSpec], T]) -> T:
+async def export_and_read[T](cluster: Cluster, outcome: Outcome, read: Callable[[Blocks, TrainingSpec], T]) -> T:
     """Export the job into the cluster's folder `model`, and then call `read` on the sponsor's store and the spec."""
     if not cluster[SPONSOR].last("model"):  # which `job create --out` reports
         await cluster.command("job", "export", str(outcome.job), "--out", str(cluster.folder / "model"))
@@ -145,7 +145,7 @@ async def export_and_read[T](cluster: Cluster, outcome: Outcome, read: Callable[
         return await asyncio.to_thread(read, host.ipfs, spec)
 
 
-def sample_origins(ipfs: IpfsClient, spec: TrainingSpec) -> tuple[SampleSource, SampleSource]:
+def sample_origins(ipfs: Blocks, spec: TrainingSpec) -> tuple[SampleSource, SampleSource]:
     """Return, for the training and the held-out samples, the source `row` of each and its `index` within that row."""
     prepared = open_dataset(ipfs, Cid.parse(spec.dataset))
     rows, parts = np.array([(sample["row"], sample["part"]) for sample in prepared], np.int64).T

@@ -15,8 +15,8 @@ from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.datasets.sharded import open_dataset
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.recipe import TransformersRecipe
 from hydra_node.models.saving import read_recipe, save_model
 
@@ -52,15 +52,13 @@ async def export(cluster: Cluster, outcome: Outcome) -> JobData:
     )
 
 
-def read_job(ipfs: IpfsClient, spec: TrainingSpec, outcome: Outcome, initial: Path) -> JobData:
+def read_job(ipfs: Blocks, spec: TrainingSpec, outcome: Outcome, initial: Path) -> JobData:
     """Save a job's initial model into the new folder `initial`, and return the data that the job used. Blocking."""
     steps = ([part for peer in step.contributors for part in step.ranges.get(peer, ())] for step in outcome.steps)
     return read_steps(ipfs, spec, steps, initial)
 
 
-def read_steps(
-    ipfs: IpfsClient, spec: TrainingSpec, steps: Iterable[Iterable[tuple[int, int]]], initial: Path
-) -> JobData:
+def read_steps(ipfs: Blocks, spec: TrainingSpec, steps: Iterable[Iterable[tuple[int, int]]], initial: Path) -> JobData:
     """Like `read_job`, given the ranges of sampler positions that each step trains on."""
     program = open_program(ipfs, spec)
     parameters = program.read_parameters()

@@ -2,25 +2,25 @@
 
 from harness.specs import UNKNOWN_DIGEST
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
+from hydra_node.jobs.inputs import JobInputs
+from hydra_node.jobs.planning.plan import DEFAULT_AUDIT_RATE, JobPlan, plan
+from hydra_node.jobs.request import JobRequest
 from hydra_node.models.compiler import compile_draft
 from hydra_node.models.draft import Draft
 from hydra_node.models.gradient_check import GradientCheck
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs.inputs import JobInputs
-from hydra_node.roles.sponsor.jobs.planning.plan import DEFAULT_AUDIT_RATE, JobPlan, plan
-from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system.sandbox.scratch import temporary_folder
 
 
-def plan_request(ipfs: IpfsClient, **fields) -> JobPlan:
+def plan_request(ipfs: Blocks, **fields) -> JobPlan:
     """Plan the request with these fields. Its data is a path, a CID or the arrays of a module."""
     request = JobRequest(**fields)
     sources = {} if request.loss else {fields["data"]: fields["data"]}
     return plan(request, JobInputs(sources, []), ipfs, lambda _: None)
 
 
-def store_and_check(ipfs: IpfsClient, draft: Draft, options: TrainingOptions) -> tuple[TrainingSpec, GradientCheck]:
+def store_and_check(ipfs: Blocks, draft: Draft, options: TrainingOptions) -> tuple[TrainingSpec, GradientCheck]:
     """Compile and store a draft. Unlike a plan, this measures nothing, and leaves the first gradient unknown."""
     with temporary_folder() as folder:
         program, check, _ = compile_draft(ipfs, draft, options, folder, lambda _: None)
@@ -29,6 +29,6 @@ def store_and_check(ipfs: IpfsClient, draft: Draft, options: TrainingOptions) ->
     return TrainingSpec.make(**program.spec.to_dict(), **parts, provenance=draft.provenance), check
 
 
-def store_program(ipfs: IpfsClient, draft: Draft, options: TrainingOptions) -> TrainingSpec:
+def store_program(ipfs: Blocks, draft: Draft, options: TrainingOptions) -> TrainingSpec:
     """Return only the spec of `store_and_check`."""
     return store_and_check(ipfs, draft, options)[0]

@@ -41,7 +41,7 @@ class RandomJob(NamedTuple):
 
 
 def random_job(rng: np.random.Generator) -> RandomJob:
-    """Draw a job like those of `roles.sponsor.jobs.planning.crowd`: one of speech, of texts or of a table.
+    """Draw a job like those of `jobs.planning.crowd`: one of speech, of texts or of a table.
 
     The planner is not called, because every change to it would then change the trained weights.
     """

@@ -199,7 +199,7 @@ class Swarm:
     def join(self, device: Device) -> None:
         """Start a machine, which discovers the others."""
         name, job = name_of(len(self.machines)), self._job
-        # As in `hydra_node.roles.trainer.session`, for a job that requires all machines.
+        # As in `hydra_node.trainer.session`, for a job that requires all machines.
         grace = CollectiveOptions().straggler_factor * job.samples * device.per_sample + job.size / (MIN_LINK_SPEED / 2)
         # Without history a newcomer needs a snapshot, as it would late in a job.
         options = CollectiveOptions(history_bytes=0, grace=grace)

@@ -1,6 +1,6 @@
 """Write docs/reference/models.md, by loading and tracing a tiny model of each architecture as `job create` would.
 
-To list another architecture, add it to MODELS. `tests/integration/roles/sponsor/test_model_table.py` then compares its
+To list another architecture, add it to MODELS. `tests/integration/jobs/test_model_table.py` then compares its
 gradient with torch's.
 """
 

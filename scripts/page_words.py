@@ -28,7 +28,7 @@ _WITH_REFUSALS = (
     "gateway/people/listening.py",
     "gateway/people/writing.py",
     "collection/parts.py",
-    "roles/contributor/admission.py",
+    "campaigns/contributing/admission.py",
 )
 """Modules whose errors reach a visitor."""
 _WITH_SENTENCES = ("gateway/*/*.py", "gateway/server.py", "web/server.py")

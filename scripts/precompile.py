@@ -11,7 +11,7 @@ from concurrent.futures import ProcessPoolExecutor
 
 SOURCES = ("node", "validator")
 MODULES = (
-    "hydra_node.devnet.embedded.evm",
+    "hydra_node.chain.embedded.evm",
     "hydra_validator.cli",
     "hydra_validator.scoring.item_scorer",
     "torch._dynamo",

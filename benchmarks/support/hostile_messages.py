@@ -39,17 +39,17 @@ from hydra_node.allreduce.tensor.codec import CODECS
 from hydra_node.chain.bindings.events import Seated
 from hydra_node.chain.contracts.base import Contract
 from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.embedded import jsonrpc
+from hydra_node.chain.embedded.api import EthApi
+from hydra_node.chain.embedded.evm import EvmChain
+from hydra_node.chain.embedded.producer import BlockProducer
+from hydra_node.chain.embedded.store import ChainDatabase
 from hydra_node.chain.events.layouts import layout_of
 from hydra_node.chain.events.logs import EventLog
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import greeting, host_connection, http_connection, transport
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.hosted_url import HostAccess
-from hydra_node.devnet import jsonrpc
-from hydra_node.devnet.embedded.api import EthApi
-from hydra_node.devnet.embedded.evm import EvmChain
-from hydra_node.devnet.embedded.producer import BlockProducer
-from hydra_node.devnet.embedded.store import ChainDatabase
 from hydra_node.errors import HydraError
 from hydra_node.gateway.server import Gateway
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint

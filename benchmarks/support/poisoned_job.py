@@ -21,9 +21,9 @@ from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.compute import spec as specs
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Optimizer, norm
+from hydra_node.jobs.planning.crowd import Crowd
+from hydra_node.jobs.planning.plan import DEFAULT_AUDIT_RATE
 from hydra_node.models import hyperparameters, options
-from hydra_node.roles.sponsor.jobs.planning.crowd import Crowd
-from hydra_node.roles.sponsor.jobs.planning.plan import DEFAULT_AUDIT_RATE
 
 SAMPLES_PER_SECOND = 1000
 STARTS = (0.1, 0.4, 0.7, 0.9)

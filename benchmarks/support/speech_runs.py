@@ -26,14 +26,14 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.evaluation.comparison import evaluate_on_test_set
 from hydra_node.evaluation.holdout import Holdout
 from hydra_node.evaluation.results import Validation
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.jobs.candidates import open_candidates
+from hydra_node.jobs.inputs import JobInputs
+from hydra_node.jobs.planning.plan import plan
+from hydra_node.jobs.request import JobRequest
+from hydra_node.jobs.trained_model import TrainedModel
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs.candidates import open_candidates
-from hydra_node.roles.sponsor.jobs.inputs import JobInputs
-from hydra_node.roles.sponsor.jobs.planning.plan import plan
-from hydra_node.roles.sponsor.jobs.request import JobRequest
-from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.system import filesystem
 
@@ -63,13 +63,13 @@ class LocalPlan(NamedTuple):
 class SpeechRuns:
     """The jobs on the recordings in `data`. All share one program, and one cache of its frozen layers in `folder`."""
 
-    ipfs: IpfsClient
+    ipfs: Blocks
     data: Path
     folder: Path
     planned: LocalPlan
 
     @classmethod
-    def open(cls, ipfs: IpfsClient, folder: Path, archive: Path, clips: int | None, model: str) -> Self:
+    def open(cls, ipfs: Blocks, folder: Path, archive: Path, clips: int | None, model: str) -> Self:
         """Plan a job on the first `clips` of an archive, with this base `model`, unless `folder` has one."""
         record, unpacked = folder / "plan", folder / "data"
         if not record.exists():

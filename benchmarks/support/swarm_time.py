@@ -8,9 +8,9 @@ from benchmarks.support.virtual_committee import Simulation
 from benchmarks.support.virtual_crowd import Clips, Laptop, VirtualCrowd
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.spec import TrainingSpec
+from hydra_node.jobs.planning.crowd import LinkKind
+from hydra_node.jobs.planning.price import DEVNET_REWARD
 from hydra_node.protocol.jobs import certification_timing, estimate, pricing
-from hydra_node.roles.sponsor.jobs.planning.crowd import LinkKind
-from hydra_node.roles.sponsor.jobs.planning.price import DEVNET_REWARD
 from hydra_validator.audit.timing import AuditTiming
 
 HYDRA = 10**18

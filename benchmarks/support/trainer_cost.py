@@ -44,19 +44,19 @@ def parse_options(given: Sequence[str]) -> tuple[TrainingOptions, int]:
 def measure(folder: Path, model: str, data: str, given: Sequence[str], *, add: Callable[..., None], note: Note) -> None:
     """Create a job without a chain, and pass each contender's figures to `add(contender, **figures)`."""
     options, steps = parse_options(given)
-    with offline_ipfs(folder) as ipfs:
-        dataset = importing.create(ipfs, data, ReadOptions(keep_unused=False), license_name="none", report=note)
-        drafted = draft_model(ipfs, model, dataset, options, note)
-        started = time.process_time()
-        spec = store_program(ipfs, drafted, options)
-        add("sponsor", cpu_seconds=time.process_time() - started)
-        program = open_program(ipfs, spec)
-        note("buckets: " + ", ".join(f"{each.rows} x {each.length}" for each in program.manifest.buckets))
-        size = spec.global_batch
-        ranges = [[(step * size, (step + 1) * size)] for step in range(1 + steps)]
-        job = read_steps(ipfs, spec, ranges, folder / "initial")
-        train, _ = open_samples(ipfs, program).split(spec)
-        totals = _take_turns(FlatModel.of(program), train, folder / "initial", job)
+    ipfs = offline_ipfs(folder)
+    dataset = importing.create(ipfs, data, ReadOptions(keep_unused=False), license_name="none", report=note)
+    drafted = draft_model(ipfs, model, dataset, options, note)
+    started = time.process_time()
+    spec = store_program(ipfs, drafted, options)
+    add("sponsor", cpu_seconds=time.process_time() - started)
+    program = open_program(ipfs, spec)
+    note("buckets: " + ", ".join(f"{each.rows} x {each.length}" for each in program.manifest.buckets))
+    size = spec.global_batch
+    ranges = [[(step * size, (step + 1) * size)] for step in range(1 + steps)]
+    job = read_steps(ipfs, spec, ranges, folder / "initial")
+    train, _ = open_samples(ipfs, program).split(spec)
+    totals = _take_turns(FlatModel.of(program), train, folder / "initial", job)
 
     for contender, total in totals.items():
         figures = {"cpu_seconds_per_sample": total["seconds"] / (steps * size)}

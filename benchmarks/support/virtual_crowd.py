@@ -26,9 +26,9 @@ from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler_state import SamplerState, count_positions
 from hydra_node.compute.engine.shares import SampleCosts, SamplePlanner
 from hydra_node.compute.spec import EngineSpec
+from hydra_node.jobs.planning.crowd import LinkKind
 from hydra_node.p2p.node.peer import RELAY_SPEED
 from hydra_node.protocol.jobs import estimate
-from hydra_node.roles.sponsor.jobs.planning.crowd import LinkKind
 
 JITTER = 0.05  # the standard deviation of a contribution's log time
 STRAGGLER_CHANCE, STRAGGLER_SLOWDOWN = 0.01, 2.0

@@ -35,6 +35,7 @@ from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet import chains, network_file
 from hydra_node.devnet.accounts import dev_accounts
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import API_FILE
 from hydra_node.system import filesystem
@@ -95,7 +96,7 @@ class Cluster(Supervisor):
     """
 
     client: ChainClient
-    ipfs: IpfsClient
+    ipfs: Blocks
 
     def __init__(self, folder: Path, trainers: Sequence[Node], validators: Sequence[Node], listener: Listener) -> None:
         self.folder = folder.absolute()

@@ -13,8 +13,8 @@ from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.events.store import EventStore
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.errors import HydraError
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.scores import Standing
@@ -33,7 +33,7 @@ class Sources:
     """The report's data sources: contracts, events, block store and the participants' addresses by name."""
 
     client: ChainClient
-    ipfs: IpfsClient
+    ipfs: Blocks
     addresses: Mapping[str, str]
 
     @property

@@ -11,8 +11,16 @@ Each package imports only from those below it:
     client     the Python API: `Client` and its handles
     web        the HTTP server of both pages
     daemon     the background process that serves and trains for a wallet
-    roles      what a sponsor, a contributor, a trainer and a verifier do
+    jobs       planning, pricing, following, exporting and verifying a training job
+    trainer    staking, computing gradients and claiming the pay
+    campaigns  opening a paid call for data, submitting to it, and taking in its scores
+    escrow     what jobs and campaigns share: validators, appeals, refunds and listings
+    storage    a wallet's datasets, and what withdrawals erase of them
+    networks   deploying and joining a network
+    funds      a wallet's tokens
+    machine    what this computer and its graphics cards can do
     transcription  drafting the transcripts of long recordings with a trained model
+    collection what people have given: its record, each item's state, and the review
     evaluation how good a model is, and whether it beats the baseline
     session    a wallet's settings, chain connection and peer
     models     compiling a model and its data for trainers, and exporting the result
@@ -31,7 +39,7 @@ Each package imports only from those below it:
 
 Any package may import `errors` and `events`, which define what Hydra raises and reports to its user.
 
-To follow a paid job, read `roles.sponsor.jobs.create`, then `roles.trainer`, then `hydra_validator.audit`.
+To follow a paid job, read `jobs.create`, then `trainer.agent`, then `hydra_validator.audit`.
 """
 
 import ast
@@ -43,6 +51,9 @@ from hydra_node.system import extras
 
 if TYPE_CHECKING:
     from hydra_node import events as events
+    from hydra_node.campaigns.contributing.status import SubmissionStatus as SubmissionStatus
+    from hydra_node.campaigns.editing import Sentence as Sentence
+    from hydra_node.campaigns.request import CampaignRequest as CampaignRequest
     from hydra_node.client.campaigns import Campaign as Campaign
     from hydra_node.client.client import Client as Client
     from hydra_node.client.collections import CollectionSummary as CollectionSummary
@@ -54,6 +65,10 @@ if TYPE_CHECKING:
     from hydra_node.client.volunteer import Volunteer as Volunteer
     from hydra_node.client.volunteer import VolunteerStatus as VolunteerStatus
     from hydra_node.collection.parts import Part as Part
+    from hydra_node.collection.review.submissions import Review as Review
+    from hydra_node.collection.review.submissions import ReviewedItem as ReviewedItem
+    from hydra_node.collection.review.submissions import ReviewedPerson as ReviewedPerson
+    from hydra_node.collection.review.submissions import ReviewedSubmission as ReviewedSubmission
     from hydra_node.collection.texts import TextState as TextState
     from hydra_node.collection.texts import Transcript as Transcript
     from hydra_node.compute.exact.seeding import seeded as seeded
@@ -62,9 +77,14 @@ if TYPE_CHECKING:
     from hydra_node.dashboard.server import run_dashboard as run_dashboard
     from hydra_node.datasets.readers import ReadOptions as ReadOptions
     from hydra_node.errors import HydraError as HydraError
+    from hydra_node.escrow.listing import JobListing as JobListing
+    from hydra_node.escrow.status import CampaignStatus as CampaignStatus
+    from hydra_node.escrow.status import JobStatus as JobStatus
     from hydra_node.evaluation.curve import CurvePoint as CurvePoint
     from hydra_node.evaluation.curve import ValidationCurve as ValidationCurve
     from hydra_node.evaluation.results import Outcome as Outcome
+    from hydra_node.funds.account import Balance as Balance
+    from hydra_node.funds.account import Transaction as Transaction
     from hydra_node.gateway.devices import GatewayDevices as GatewayDevices
     from hydra_node.gateway.pay.invitations import Invitation as Invitation
     from hydra_node.gateway.service import GatewayOptions as GatewayOptions
@@ -75,25 +95,13 @@ if TYPE_CHECKING:
     from hydra_node.hosting.network import InvitationLinks as InvitationLinks
     from hydra_node.hosting.network import MemberStatus as MemberStatus
     from hydra_node.hosting.network import PersonStatus as PersonStatus
+    from hydra_node.jobs.request import JobRequest as JobRequest
+    from hydra_node.jobs.request import PaymentOptions as PaymentOptions
+    from hydra_node.machine.diagnostics import Finding as Finding
     from hydra_node.models.options import TrainingOptions as TrainingOptions
+    from hydra_node.networks.computers import Computer as Computer
+    from hydra_node.networks.computers import ComputerState as ComputerState
     from hydra_node.protocol.campaigns.invitations import CampaignInvitation as CampaignInvitation
-    from hydra_node.roles.contributor.status import SubmissionStatus as SubmissionStatus
-    from hydra_node.roles.participant.account import Balance as Balance
-    from hydra_node.roles.participant.account import Transaction as Transaction
-    from hydra_node.roles.participant.computers import Computer as Computer
-    from hydra_node.roles.participant.computers import ComputerState as ComputerState
-    from hydra_node.roles.participant.diagnostics import Finding as Finding
-    from hydra_node.roles.participant.listing import JobListing as JobListing
-    from hydra_node.roles.participant.status import CampaignStatus as CampaignStatus
-    from hydra_node.roles.participant.status import JobStatus as JobStatus
-    from hydra_node.roles.sponsor.campaigns.editing import Sentence as Sentence
-    from hydra_node.roles.sponsor.campaigns.request import CampaignRequest as CampaignRequest
-    from hydra_node.roles.sponsor.campaigns.review.submissions import Review as Review
-    from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedItem as ReviewedItem
-    from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedPerson as ReviewedPerson
-    from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedSubmission as ReviewedSubmission
-    from hydra_node.roles.sponsor.jobs.request import JobRequest as JobRequest
-    from hydra_node.roles.sponsor.jobs.request import PaymentOptions as PaymentOptions
     from hydra_node.session.config import Config as Config
     from hydra_node.session.limits import Limits as Limits
     from hydra_node.session.operation import Operation as Operation

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from hydra_node.campaigns.contributing.admission import find_admission
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.projection import projection_of, validator_weights
 from hydra_node.chain.enums import Role
@@ -18,7 +19,6 @@ from hydra_node.p2p.identity import Identity, verify
 from hydra_node.protocol.jobs import peer_discovery, registration
 from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.seats import candidates, free_stake
-from hydra_node.roles.contributor.admission import find_admission
 from tests.support.events import FakeHistory
 
 CHAIN, REGISTRY = 1337, "0x" + "11" * 20

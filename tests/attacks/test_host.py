@@ -20,6 +20,7 @@ from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.bindings.events import Declined
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
+from hydra_node.chain.embedded.jsonrpc import RefusalError
 from hydra_node.chain.enums import Role
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import greeting, hosted_url
@@ -29,13 +30,12 @@ from hydra_node.chain.rpc.greeting import NotAMemberError
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.hosting import member_api, operator_api
 from hydra_node.hosting.members import MEMBER_CREDITS
+from hydra_node.networks import membership
+from hydra_node.networks.join_link import InvitationLink
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.transport.handshake import client_context
-from hydra_node.roles.participant import membership
-from hydra_node.roles.participant.join_link import InvitationLink
 from hydra_node.session.node import WalletNode
 from tests.support import hosting
 from tests.support.commands import PASSWORD

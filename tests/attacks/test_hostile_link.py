@@ -37,10 +37,10 @@ from hydra_node.daemon.__main__ import EnrolledDaemon
 from hydra_node.daemon.enrollment import Enrollment
 from hydra_node.errors import HydraError
 from hydra_node.events import AwaitingFunds, Event
+from hydra_node.networks import joining
+from hydra_node.networks.join_link import InvitationLink, JoinLink
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.transport.handshake import make_certificate, server_context
-from hydra_node.roles.participant import networks
-from hydra_node.roles.participant.join_link import InvitationLink, JoinLink
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
 from hydra_node.system import release
@@ -211,7 +211,7 @@ def test_a_public_network_can_burn_only_the_ether_that_was_sent_for_it(world: Wo
     assert Config.load(home=config.home).deployment is None
 
     guest = Client(replace(config, wallet="new"), password=PASSWORD)
-    networks.configure_network(guest.session, link, rpc, replace=False)
+    joining.configure_network(guest.session, link, rpc, replace=False)
     fund(world.client("eve").sender, world.deployment, {guest.address: Funds(ether=10**18, tokens=100 * HYDRA)})
     later = Client(Config.load(home=config.home), password=PASSWORD)
     later.volunteer.start(link, rpc=rpc, stake=100)
@@ -221,7 +221,7 @@ def test_a_public_network_can_burn_only_the_ether_that_was_sent_for_it(world: Wo
     other = JoinLink(deploy(world.rpc, world.client("eve").sender, config.home / "other.json"), ()).encode()
     with pytest.raises(HydraError, match="already in use"):
         later.join(other, rpc=rpc, replace=True)
-    networks.configure_network(
+    joining.configure_network(
         Client(replace(config, wallet="third"), password=PASSWORD).session, other, rpc, replace=True
     )
     enrollment = Enrollment.load(config.home)
@@ -243,7 +243,7 @@ def test_a_twin_of_a_known_network_shares_no_key_and_no_state_with_it(world: Wor
             if url:
                 with pytest.raises(HydraError, match="other settings"):
                     ann.volunteer.start(link)
-            networks.configure_network(session, link, own, replace=True)
+            joining.configure_network(session, link, own, replace=True)
             assert recover_signer(b"a vote", session.signer.sign_message(b"a vote")) == ann.address
             assert Client(Config.load(home=config.home)).session.wallet_names() == {ann.address: "ann"}
             private += [ann.address, WalletNode(session).folder, chain_name(session.signer.rpc)]

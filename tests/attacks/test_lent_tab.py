@@ -21,8 +21,8 @@ from hydra_node.hosting.network import PersonStatus
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.job_files import load_spec
-from hydra_node.roles.participant.datasets import run_with_peers
 from hydra_node.session.config import config_file
+from hydra_node.storage.datasets import run_with_peers
 from tests.support.hosting import Hosted, hosted
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]

@@ -14,6 +14,8 @@ import pytest
 import requests
 
 from hydra_node import CampaignRequest, Client, HydraError, JobRequest, TrainingOptions
+from hydra_node.campaigns.contributing.admission import find_admission
+from hydra_node.campaigns.contributing.submit import new_opening
 from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.datasets import items
@@ -30,12 +32,10 @@ from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.job_files import load_spec, swarm_id
-from hydra_node.roles.contributor.admission import find_admission
-from hydra_node.roles.contributor.submit import new_opening
-from hydra_node.roles.participant.datasets import run_with_peers
 from hydra_node.runner.journal import protocol_name
 from hydra_node.session import peer_key
 from hydra_node.session.node import WalletNode
+from hydra_node.storage.datasets import run_with_peers
 from tests.support import hosting
 from tests.support.commands import PASSWORD
 from tests.support.hosting import Hosted

@@ -10,6 +10,7 @@ import psutil
 import pytest
 
 from hydra_node import CampaignRequest, Client, HostedNetwork, HydraError, JobRequest, PaymentOptions, TrainingOptions
+from hydra_node.campaigns.contributing.submit import new_opening
 from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.bindings.events import BondSettled, Revealed
 from hydra_node.chain.contracts import actions
@@ -19,7 +20,6 @@ from hydra_node.datasets import items
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.hosting.members import MemberBook
 from hydra_node.protocol.jobs.certified_head import certified_head_of
-from hydra_node.roles.contributor.submit import new_opening
 from hydra_node.system import supervisor
 from tests.support import hosting
 from tests.support.chain.committee import CAMPAIGN, JOB, stranger_lot

@@ -18,7 +18,7 @@ from hydra_node.allreduce.member import Member
 from hydra_node.chain.bindings.events import JobEnded, Restarted, Slashed
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.registration import committee_peers
-from hydra_node.roles.trainer.session import OMITTED_FRACTION, TrainingSession
+from hydra_node.trainer.session import OMITTED_FRACTION, TrainingSession
 from hydra_validator.audit.seating import Lottery
 from tests.attacks.accounts import close_accounts
 from tests.support.allreduce.byzantine_members import censor

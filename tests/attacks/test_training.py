@@ -22,11 +22,11 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.chain.enums import Review
 from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.jobs.planning.plan import DEFAULT_AUDIT_RATE
 from hydra_node.protocol.jobs import deterrence
 from hydra_node.protocol.jobs.job_files import audit_warnings
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.jobs.segments import encode_segment
-from hydra_node.roles.sponsor.jobs.planning.plan import DEFAULT_AUDIT_RATE
 from hydra_validator.audit.replayer import Replayer
 from tests.attacks.accounts import close_accounts, first_false_step
 from tests.support.chain.committee import begin_training, form_committee, make_move

@@ -7,7 +7,7 @@ from functools import partial
 from examples.demo.adversaries.gradients import Adversary
 from examples.demo.adversaries.trainer import CheatingWorkload
 from hydra_node import Client, Config
-from hydra_node.roles.trainer.agent import BannedError
+from hydra_node.trainer.agent import BannedError
 
 if __name__ == "__main__":
     client = Client(Config.load(), on_event=lambda event: print(event.to_json() + "\n", end="", flush=True))

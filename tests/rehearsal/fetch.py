@@ -12,11 +12,11 @@ from tempfile import TemporaryDirectory
 from hydra_node import Client, HydraError
 from hydra_node.chain.rpc.hosted_url import split_address
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.networks.join_link import InvitationLink
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import peer_id_of
 from hydra_node.p2p.node.peer import PeerOptions
-from hydra_node.roles.participant.join_link import InvitationLink
 
 FETCH_SECONDS = 20
 

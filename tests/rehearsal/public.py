@@ -11,9 +11,9 @@ from harness.homes import Home, Public
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
+from hydra_node.collection.review import moderation
 from hydra_node.models.huggingface import base_model
 from hydra_node.protocol.scoring_models import catalog
-from hydra_node.roles.sponsor.campaigns.review import moderation
 from tests.rehearsal.machines import (
     CHEAT,
     CONTRIBUTORS,

@@ -5,10 +5,10 @@ from pathlib import Path
 from unittest.mock import MagicMock
 
 from hydra_node import Client, Config
+from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.dashboard.reviews import ReviewApi
 from hydra_node.dashboard.server import Dashboard
 from hydra_node.dashboard.tasks import TaskRunner
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.system.filesystem import private_directory
 from tests.unit.dashboard.test_pages import snapshot
 

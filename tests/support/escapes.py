@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import hydra_node
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.sandbox_pipe import PipedClient
+from hydra_node.ipfs.sandbox_pipe import PipedClient
 from tests.support import sandbox
 
 _PR_SET_PDEATHSIG = 1

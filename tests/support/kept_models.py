@@ -6,11 +6,11 @@ from pathlib import Path
 from hydra_node.collection.folder import Collections
 from hydra_node.datasets.lineage import Lineage, RowOrigin
 from hydra_node.evaluation.decoding import write_ngrams
+from hydra_node.jobs.kept_texts import TEXTS_FILE, KeptTexts, forget_withdrawn
+from hydra_node.jobs.records import save_record
 from hydra_node.models.speech.exporting import DecodingSettings
 from hydra_node.models.speech.ngrams import counted_texts
-from hydra_node.roles.participant.withdrawals import withdrawn_from
-from hydra_node.roles.sponsor.jobs.kept_texts import TEXTS_FILE, KeptTexts, forget_withdrawn
-from hydra_node.roles.sponsor.jobs.records import save_record
+from hydra_node.storage.withdrawals import withdrawn_from
 
 
 def keep_ngrams(host: Path, written: tuple[str, ...] = ()) -> Path:

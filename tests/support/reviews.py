@@ -11,7 +11,11 @@ from typing import Any
 import numpy as np
 
 from harness.lots import to_items
+from hydra_node.campaigns import intake
 from hydra_node.chain.bindings.events import Committed, Invited, Revealed
+from hydra_node.collection.review.delivery import Delivery
+from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.review.submissions import apply_review
 from hydra_node.datasets import audio, items
 from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.readers import ReadOptions
@@ -22,10 +26,6 @@ from hydra_node.protocol.campaigns.clip_quality import ClipMeasures
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
-from hydra_node.roles.sponsor.campaigns.review import intake
-from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
-from hydra_node.roles.sponsor.campaigns.review.submissions import apply_review
 from tests.support.events import FakeHistory
 from tests.support.ipfs.files import import_file
 

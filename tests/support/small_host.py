@@ -14,6 +14,7 @@ from harness.phone_page import open_page
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.collection.entries import Terms
 from hydra_node.collection.folder import Collection, Collections
+from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.datasets import items
 from hydra_node.gateway.people.access import AccessApi, HostedPeople
 from hydra_node.gateway.people.dictation import DictationApi
@@ -22,7 +23,6 @@ from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.people.writing import WritingApi
 from hydra_node.gateway.server import Gateway
 from hydra_node.ipfs.ipld import unixfs
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from tests.support.browser import Background
 from tests.support.collections import SPEECH
 

@@ -3,12 +3,12 @@
 from pathlib import Path
 
 from harness.lots import to_items
+from hydra_node.campaigns.contributing.submit import PreparedSubmission, prepare_items
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.row_view import RowView
-from hydra_node.roles.contributor.submit import PreparedSubmission, prepare_items
 
 
 def read_items(path: Path, view: RowView, options: ReadOptions | None = None, report: Report = print) -> list[Item]:

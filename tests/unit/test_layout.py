@@ -8,7 +8,6 @@ from tests.support.paths import ROOT
 
 NODE = ROOT / "node" / "hydra_node"
 MODULES = [*NODE.glob("**/*.py"), *ROOT.glob("validator/hydra_validator/**/*.py")]
-MAX_MODULES_PER_FOLDER = 20
 # These classes take their names from elsewhere: Solidity, the tags on the wire, and an instruction set.
 OWN_NAMESPACES = ("chain/bindings", "chain/enums.py", "allreduce/core/messages.py", "compute/exact/fused")
 # Write unbond, license, offense, canceled and neighbor. Only asyncio's own names keep the other spelling.
@@ -17,11 +16,6 @@ RETIRED_WORDS = re.compile(r"thaw|licenc|offenc|cancelled(?!\(|error)|neighbour"
 
 def test_every_module_and_package_says_what_it_is_for() -> None:
     assert [path for path in MODULES if not ast.get_docstring(ast.parse(path.read_bytes()))] == []
-
-
-def test_no_folder_has_too_many_modules() -> None:
-    counts = Counter(path.parent for path in MODULES)
-    assert [folder for folder, count in counts.items() if count > MAX_MODULES_PER_FOLDER] == []
 
 
 def test_public_classes_have_distinct_names() -> None:

@@ -10,9 +10,9 @@ from hydra_node.datasets.readers.speech import annotation_files
 from hydra_node.evaluation import groups, holdout
 from hydra_node.gateway.data import uploads
 from hydra_node.hosting import network
+from hydra_node.jobs import inputs
 from hydra_node.models.speech import ngrams
 from hydra_node.protocol.campaigns import capacity
-from hydra_node.roles.sponsor.jobs import inputs
 from tests.support.paths import ROOT
 
 UNITS = {"MiB": 2**20, "megapixels": 10**6}

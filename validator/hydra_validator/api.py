@@ -9,10 +9,10 @@ from hydra_node.chain.amounts import Amount
 from hydra_node.chain.enums import Role
 from hydra_node.client.client import Client
 from hydra_node.events import Listener, Notice
+from hydra_node.funds.account import confirm_stake
+from hydra_node.networks.own_host import own_collections
 from hydra_node.p2p.node.peer import RELAY_SPEED, PeerOptions
 from hydra_node.protocol.access import require_reader
-from hydra_node.roles.participant.account import confirm_stake
-from hydra_node.roles.participant.own_host import own_collections
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.system import extras

@@ -8,7 +8,7 @@ from hydra_node.cli.console import entry
 from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.typer_adapter import WITH_ANNOUNCE
 from hydra_node.client.client import Client
-from hydra_node.roles.participant.escrow import appeal_round
+from hydra_node.escrow.committee import appeal_round
 from hydra_validator import api
 from hydra_validator.api import ValidatorOptions
 

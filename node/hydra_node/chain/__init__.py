@@ -8,8 +8,9 @@ Start at `contracts.client`, whose `connect` returns typed access to the contrac
 - `events` keeps a local copy of the contracts' events, from which roles learn almost everything.
 - `abi` converts between the EVM's bytes and the Python types in `bindings` and `enums`.
 - `rpc` is the connection on which all of these rest. It retries, fails over, and never reads older state.
+- `embedded` is a whole chain on py-evm, on which hosted networks and devnets run.
 - `deployment` is the file with the contracts' addresses, and `frozen_abi` lists what works across releases. `amounts`,
-  `abc_caches`, `addresses`, `finality` and `preload` are small utilities.
+  `abc_caches`, `addresses`, `blocks`, `finality` and `preload` are small utilities.
 
 This package may import only `system` and `errors`, and loads web3.py on first use. See docs/explanation/chain.md.
 """

@@ -3,6 +3,6 @@
 Start at `client`. It returns the handles in `jobs`, `campaigns` and `submissions`, whose common base is in `escrow`,
 and those in `datasets`. `storage` manages the content on disk, and `volunteer` controls the background process.
 
-This package has almost no logic. A method documents the API and calls a workflow in `roles` or `daemon`, to which it
+This package has almost no logic. A method documents the API and calls a workflow of a lower layer, to which it
 passes the client's `Session`. Methods block. Nothing here prints or changes the environment.
 """

@@ -7,27 +7,27 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from hydra_node.campaigns import rounds
+from hydra_node.campaigns.request import CampaignRequest
 from hydra_node.client.datasets import Dataset
 from hydra_node.client.escrow import EscrowHandle
 from hydra_node.client.transcribing import run_resumable
 from hydra_node.collection.parts import RecordingRemovedError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
+from hydra_node.escrow.status import CampaignStatus, campaign_status
 from hydra_node.events import Listener
+from hydra_node.networks.own_host import own_collections
 from hydra_node.protocol.campaigns.budget_queue import expire_overdue
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
-from hydra_node.roles.participant.own_host import own_collections
-from hydra_node.roles.participant.status import CampaignStatus, campaign_status
-from hydra_node.roles.sponsor import rounds
-from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.session.session import Session
 from hydra_node.system import extras
 from hydra_node.system.options import require_type
 
 if TYPE_CHECKING:
     from hydra_node.client.submissions import Submission
+    from hydra_node.collection.review.submissions import Review
     from hydra_node.datasets.readers.parsing.frames import InMemoryData
-    from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 
 
 class Campaign(EscrowHandle[Dataset]):
@@ -66,10 +66,10 @@ class Campaign(EscrowHandle[Dataset]):
         Raises:
             InvalidDataError: An item does not fit the campaign. Nothing has been paid.
         """
+        from hydra_node.campaigns.contributing import workflow
         from hydra_node.client.submissions import Submission
         from hydra_node.datasets.readers.parsing.frames import to_frame
-        from hydra_node.roles.contributor import workflow
-        from hydra_node.roles.participant import kubo
+        from hydra_node.storage import kubo
 
         if isinstance(data, str) and not data:  # as a path, it would mean everything in the working directory
             raise InvalidOptionError("data is empty", expected="the name of a file or a folder")
@@ -98,7 +98,7 @@ class Campaign(EscrowHandle[Dataset]):
             HydraError: The campaign has closed or is somebody else's, its budget does not cover the items, or the
                 address already has an invitation.
         """
-        from hydra_node.roles.sponsor.campaigns import invitations
+        from hydra_node.campaigns import invitations
 
         return invitations.invite_one(self._session, self._latest, address, max_items, gateway)
 
@@ -108,7 +108,7 @@ class Campaign(EscrowHandle[Dataset]):
         By default they share equally what the budget still covers. If the campaign also admits uninvited contributors,
         one more such share is left for those. Nobody gets more items than the campaign has prompts.
         """
-        from hydra_node.roles.sponsor.campaigns import invitations
+        from hydra_node.campaigns import invitations
 
         return invitations.invite_group(self._session, self._latest, count, max_items, gateway)
 
@@ -130,7 +130,7 @@ class Campaign(EscrowHandle[Dataset]):
             HydraError: The wallet is not the campaign's sponsor, the campaign has ended without a result, or its data
                 or the moderation model is unavailable.
         """
-        from hydra_node.roles.sponsor.campaigns import follow
+        from hydra_node.campaigns import follow
 
         return follow.review(self._session, self.number)
 
@@ -143,15 +143,15 @@ class Campaign(EscrowHandle[Dataset]):
         return f"campaign:{self.number}"
 
     async def _follow(self, report: Listener) -> Dataset:
-        from hydra_node.roles.sponsor.campaigns import follow
+        from hydra_node.campaigns import follow
 
         return Dataset(self._session, str(await follow.follow_collection(self._session, report, self.number)))
 
 
 def create_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> Campaign:
     """Open a campaign, or a collection for an archive. `Client.create_campaign` describes the arguments."""
-    from hydra_node.roles.sponsor.campaigns.create import open_campaign, open_for_archive
-    from hydra_node.roles.sponsor.campaigns.prompts import ArchiveAsPromptsError
+    from hydra_node.campaigns.create import open_campaign, open_for_archive
+    from hydra_node.campaigns.prompts import ArchiveAsPromptsError
 
     require_type("request", request, CampaignRequest)
     if not request.archive:

@@ -24,6 +24,9 @@ from hydra_node.system import extras
 from hydra_node.system.options import require_type
 
 if TYPE_CHECKING:
+    from hydra_node.campaigns.contributing.status import SubmissionStatus
+    from hydra_node.campaigns.data_sources import Source
+    from hydra_node.campaigns.request import CampaignRequest
     from hydra_node.client.campaigns import Campaign
     from hydra_node.client.collections import HostedCollection
     from hydra_node.client.datasets import Dataset
@@ -34,15 +37,12 @@ if TYPE_CHECKING:
     from hydra_node.compute.engine.workload import TrainingWorkload
     from hydra_node.datasets.readers import ReadOptions
     from hydra_node.devnet.network import Devnet
+    from hydra_node.escrow.listing import JobListing
     from hydra_node.evaluation.results import Outcome
-    from hydra_node.roles.contributor.status import SubmissionStatus
-    from hydra_node.roles.participant.account import Balance, Transaction
-    from hydra_node.roles.participant.computers import Computer
-    from hydra_node.roles.participant.diagnostics import Finding
-    from hydra_node.roles.participant.listing import JobListing
-    from hydra_node.roles.sponsor.campaigns.data_sources import Source
-    from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
-    from hydra_node.roles.sponsor.jobs.request import JobRequest
+    from hydra_node.funds.account import Balance, Transaction
+    from hydra_node.jobs.request import JobRequest
+    from hydra_node.machine.diagnostics import Finding
+    from hydra_node.networks.computers import Computer
 
 RoleName = Literal["trainer", "validator"]
 Profile = Literal["public", "testnet", "devnet"]
@@ -101,7 +101,7 @@ class Client:
 
         The checks cover the disk, arithmetic, wallets, chain, clock, balances, port and peers. They need no password.
         """
-        from hydra_node.roles.participant.diagnostics import diagnose
+        from hydra_node.machine.diagnostics import diagnose
 
         return diagnose(self.session)
 
@@ -117,17 +117,17 @@ class Client:
             profile: Delays of days, minutes or seconds. Default: "public", but "devnet" on a local chain.
             parameters: Overrides by name, in seconds, bytes or wei. "token" is the address of an ERC-20 to pay in.
         """
-        from hydra_node.roles.participant import networks
+        from hydra_node.networks import joining
 
-        return networks.deploy(self.session, Path(out), profile, parameters or {})
+        return joining.deploy(self.session, Path(out), profile, parameters or {})
 
     def invite(self) -> str:
         """Return a link with which others can `join` this network on a public chain. The link does not hold your RPC
         URL.
         """
-        from hydra_node.roles.participant import networks
+        from hydra_node.networks import joining
 
-        return networks.invite(self.session)
+        return joining.invite(self.session)
 
     def join(self, link: str, *, rpc: str = "", name: str = "", replace: bool = False) -> NetworkJoined:
         """Join the network that an invitation link names: verify it, save its settings, and use them from now on.
@@ -141,17 +141,17 @@ class Client:
             replace: Whether to overwrite the settings of another network, instead of raising an error.
         """
         from hydra_node.daemon.onboarding import restart_if_host_moves
-        from hydra_node.roles.participant import networks
+        from hydra_node.networks import joining
 
         with restart_if_host_moves(self.session):
-            return networks.join(self.session, link, rpc, replace=replace, name=name)
+            return joining.join(self.session, link, rpc, replace=replace, name=name)
 
     def computers(self) -> list[Computer]:
         """List the computers of a hosted network, and the browser tabs that people lend it for training.
 
         The list is empty on a network without a host, and for a member whom the host does not allow to sponsor.
         """
-        from hydra_node.roles.participant.computers import fetch_computers
+        from hydra_node.networks.computers import fetch_computers
 
         return fetch_computers(self.session.reader.rpc)
 
@@ -205,7 +205,7 @@ class Client:
 
     def balance(self) -> Balance:
         """Return the wallet's tokens, stakes and claimable rewards. This needs no password."""
-        from hydra_node.roles.participant import account
+        from hydra_node.funds import account
 
         return account.balance(self.session.for_withdrawal())
 
@@ -219,13 +219,13 @@ class Client:
         Raises:
             InvalidOptionError: `to` is the zero address or a contract of the network, where the funds would be lost.
         """
-        from hydra_node.roles.participant import account
+        from hydra_node.funds import account
 
         account.transfer(self.session, amount, to)
 
     def stake(self, amount: Amount, role: RoleName = "trainer") -> None:
         """Deposit tokens as the wallet's stake, which trainers and validators need and can lose for dishonest work."""
-        from hydra_node.roles.participant import account
+        from hydra_node.funds import account
 
         account.stake(self.session, amount, account.parse_role(role))
 
@@ -235,13 +235,13 @@ class Client:
         Returns:
             The Unix time from which `withdraw` can move the tokens back to the wallet.
         """
-        from hydra_node.roles.participant import account
+        from hydra_node.funds import account
 
         return account.unstake(self.session.for_withdrawal(), amount, account.parse_role(role))
 
     def withdraw(self, role: RoleName = "trainer") -> int:
         """Move stake whose unbonding has ended back to the wallet, and return the amount in wei."""
-        from hydra_node.roles.participant import account
+        from hydra_node.funds import account
 
         return account.withdraw(self.session.for_withdrawal(), account.parse_role(role))
 
@@ -249,19 +249,19 @@ class Client:
         """Collect the wallet's rewards, fees and refunds, and return their sum in wei. This also frees ended jobs'
         stake.
         """
-        from hydra_node.roles.participant import account
+        from hydra_node.funds import account
 
         return account.claim(self.session.for_withdrawal())
 
     def transactions(self) -> list[Transaction]:
         """List the transactions that the wallet has sent from this machine, oldest first. This needs no password."""
-        from hydra_node.roles.participant import account
+        from hydra_node.funds import account
 
         return account.transactions(self.session.for_withdrawal())
 
     def cancel_transaction(self, number: int) -> None:
         """Replace a pending transaction by one that does nothing. The original may still be mined first."""
-        from hydra_node.roles.participant import account
+        from hydra_node.funds import account
 
         account.cancel_transaction(self.session.for_withdrawal(), number)
 
@@ -278,8 +278,8 @@ class Client:
             UnsupportedModelError: The job's gradient would not be PyTorch's, as when the loss mixes samples.
             InvalidRequestError: The model, the data and the options do not fit together.
         """
-        from hydra_node.roles.sponsor.jobs.create import dry_run
-        from hydra_node.roles.sponsor.jobs.local import plan_locally
+        from hydra_node.jobs.create import dry_run
+        from hydra_node.jobs.local import plan_locally
 
         if local:
             return plan_locally(self.session, request)
@@ -298,7 +298,7 @@ class Client:
         Returns:
             The event of the export, with the `metrics` on the validation split.
         """
-        from hydra_node.roles.sponsor.jobs.local import train_locally
+        from hydra_node.jobs.local import train_locally
 
         exported = train_locally(self.session, request, Path(out))
         self._evaluate_as_requested(Path(out), request)
@@ -318,7 +318,7 @@ class Client:
         """
         self._require_permission_to_sponsor()
         from hydra_node.client.jobs import Job
-        from hydra_node.roles.sponsor.jobs.create import create_job
+        from hydra_node.jobs.create import create_job
 
         path = None if out is None else Path(out)
         number = create_job(self.session, request, wait=wait or path is not None, out=path)
@@ -333,8 +333,8 @@ class Client:
     def job(self, number: int) -> Job:
         """Return a handle for the training job with this number, whoever created it. Raises NoSuchJobError."""
         from hydra_node.client.jobs import Job
-        from hydra_node.roles.participant import listing
-        from hydra_node.roles.sponsor.jobs.kept_models import kept_instead_of_job
+        from hydra_node.escrow import listing
+        from hydra_node.jobs.kept_models import kept_instead_of_job
 
         require_type("number", number, int)
         if kept_instead_of_job(self.session, number) is None:
@@ -365,7 +365,7 @@ class Client:
         """
         from hydra_node.client.jobs import Job
         from hydra_node.datasets.readers import ReadOptions
-        from hydra_node.roles.sponsor.jobs.evaluate import evaluate_models
+        from hydra_node.jobs.evaluate import evaluate_models
 
         named: list[int | Path] = []
         for each in models:
@@ -411,7 +411,7 @@ class Client:
 
     def jobs(self) -> list[JobListing]:
         """List the chain's training jobs, oldest first."""
-        from hydra_node.roles.participant import listing
+        from hydra_node.escrow import listing
 
         return listing.list_jobs(self.session, Kind.TRAINING)
 
@@ -441,7 +441,7 @@ class Client:
         """
         from hydra_node.compute.exact import devices
         from hydra_node.daemon import training
-        from hydra_node.roles.trainer.options import TrainerOptions
+        from hydra_node.trainer.options import TrainerOptions
 
         require_type("job", job, int | None)
         source = training.limit_source(self.config, **limits)
@@ -483,7 +483,7 @@ class Client:
     def campaign(self, number: int) -> Campaign:
         """Return a handle for the campaign with this number, whoever created it. Raises NoSuchJobError."""
         from hydra_node.client.campaigns import Campaign
-        from hydra_node.roles.participant import listing
+        from hydra_node.escrow import listing
 
         if not self.has_collection(number):  # which may be older than the host's chain
             listing.require_job(self.session.reader, number, Kind.CAMPAIGN)
@@ -492,7 +492,7 @@ class Client:
     def has_collection(self, number: int) -> bool:
         """Return whether this home hosts the network in use, and keeps a collection for the campaign `number`."""
         require_type("number", number, int)
-        from hydra_node.roles.participant.own_host import own_collections
+        from hydra_node.networks.own_host import own_collections
 
         collections = own_collections(self.config.home, self.session.host_key)
         return bool(collections and collections.get(number))
@@ -514,15 +514,15 @@ class Client:
 
     def campaigns(self) -> list[JobListing]:
         """List the chain's campaigns, oldest first."""
-        from hydra_node.roles.participant import listing
+        from hydra_node.escrow import listing
 
         return listing.list_jobs(self.session, Kind.CAMPAIGN)
 
     def submission(self, number: int) -> Submission:
         """Return a handle for one of this wallet's submissions of data to a campaign. Raises NoSuchJobError."""
+        from hydra_node.campaigns.contributing.status import own_submissions
         from hydra_node.chain.contracts.lifecycle import NoSuchJobError
         from hydra_node.client.submissions import Submission
-        from hydra_node.roles.contributor.status import own_submissions
 
         if not any(each.submission_id == number for each in own_submissions(self.session)):
             remedy = f"see: hydra-node data status --wallet {self.session.wallet_name}"
@@ -531,7 +531,7 @@ class Client:
 
     def submissions(self) -> list[SubmissionStatus]:
         """List the state of all data that this wallet has submitted to campaigns. This needs no password."""
-        from hydra_node.roles.contributor.status import statuses
+        from hydra_node.campaigns.contributing.status import statuses
 
         return statuses(self.session)
 
@@ -543,10 +543,10 @@ class Client:
 
         Peers can read the dataset while the wallet's node runs.
         """
+        from hydra_node.campaigns import data_sources
         from hydra_node.client.datasets import Dataset
         from hydra_node.datasets.readers import ReadOptions
-        from hydra_node.roles.participant import datasets
-        from hydra_node.roles.sponsor.campaigns import data_sources
+        from hydra_node.storage import datasets
 
         cid = datasets.create(
             self.session, data_sources.resolve(self.session, source), columns or ReadOptions(), license_name
@@ -555,13 +555,13 @@ class Client:
 
     def dataset(self, cid: str) -> Dataset:
         """Return the dataset with this CID, without fetching it. "campaign:N" waits for that campaign's dataset."""
+        from hydra_node.campaigns import data_sources
         from hydra_node.client.datasets import Dataset
-        from hydra_node.roles.sponsor.campaigns import data_sources
 
         return Dataset(self.session, data_sources.look_up(self.session, cid))
 
     def _require_permission_to_sponsor(self) -> None:
         """Ask a host first, so that a member who may not sponsor is not even told to install the `sponsor` extra."""
-        from hydra_node.roles.participant import membership
+        from hydra_node.networks import membership
 
         membership.require_permission_to_sponsor(self.session)

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from hydra_node.campaigns import editing
+from hydra_node.campaigns.editing import Sentence
 from hydra_node.collection import parts
 from hydra_node.collection.folder import Collection
 from hydra_node.collection.parts import Part
@@ -20,16 +22,14 @@ from hydra_node.datasets import audio
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError, InvalidOptionError
-from hydra_node.roles.participant.own_host import readable_collections
-from hydra_node.roles.sponsor.campaigns import editing
-from hydra_node.roles.sponsor.campaigns.editing import Sentence
+from hydra_node.networks.own_host import readable_collections
 from hydra_node.session.session import Session
 from hydra_node.system import extras
 from hydra_node.system.options import require_type
 
 if TYPE_CHECKING:
     from hydra_node.client.jobs import Job
-    from hydra_node.roles.sponsor.campaigns.review.submissions import Review
+    from hydra_node.collection.review.submissions import Review
 
 
 MAX_CONSENT_SECONDS = 120
@@ -138,24 +138,25 @@ class HostedCollection:
         Raises:
             HydraError: The collection already keeps that many items, or the host has no room for the rest.
         """
-        from hydra_node.roles.sponsor.campaigns import continuing
+        from hydra_node.campaigns import continuing
 
         continuing.reopen(self._session, self._collection, items, hours, days)
 
     def close(self) -> None:
         """Take no more uploads, and have those that have arrived scored. `reopen` undoes it."""
-        from hydra_node.roles.sponsor import escrow, rounds
+        from hydra_node.campaigns import rounds
+        from hydra_node.jobs import canceling
 
         history = self._session.signer.history
         history.refresh()
         campaign = rounds.current_campaign(history, self._collection)
         if campaign and not rounds.has_closed(history, campaign):
-            escrow.cancel(self._session, campaign)
+            canceling.cancel(self._session, campaign)
         self._collection.close()
 
     def review(self) -> Review:
         """Return a `Review` of the items of all of the collection's campaigns, in which to drop or correct them."""
-        from hydra_node.roles.sponsor.campaigns import follow
+        from hydra_node.campaigns import follow
 
         return follow.review(self._session, self.number)
 

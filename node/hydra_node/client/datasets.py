@@ -26,7 +26,7 @@ class Dataset:
             out: A new folder that can be published and that `datasets.load_dataset` opens, or a .parquet file.
                 Texts and tables can also be saved as a .csv file.
         """
-        from hydra_node.roles.participant import datasets
+        from hydra_node.storage import datasets
 
         return datasets.export(self._session, self.cid, Path(out))
 

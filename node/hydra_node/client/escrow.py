@@ -4,9 +4,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from hydra_node.escrow.committee import appeal_round
 from hydra_node.events import Event, Listener
-from hydra_node.roles.participant.escrow import appeal_round
-from hydra_node.roles.sponsor import escrow
+from hydra_node.jobs import canceling
 from hydra_node.session.session import Session
 
 
@@ -59,7 +59,7 @@ class EscrowHandle[T](Handle[T]):
 
         The owner of a hosted network can cancel anybody's job. Its trainers then get one minute's notice.
         """
-        escrow.cancel(self._session, self._latest)
+        canceling.cancel(self._session, self._latest)
 
     def appeal(self) -> None:
         """Challenge the validators' latest vote on who is paid how much for this job or campaign.

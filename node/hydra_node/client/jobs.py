@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hydra_node.client.escrow import EscrowHandle
+from hydra_node.escrow.status import JobStatus, job_status
 from hydra_node.evaluation.curve import ValidationCurve
 from hydra_node.events import Listener, ModelExported
-from hydra_node.roles.participant.status import JobStatus, job_status
 from hydra_node.system import extras
 
 if TYPE_CHECKING:
@@ -42,9 +42,9 @@ class Job(EscrowHandle["Job"]):
             NoModelError: The job has no checkpoint, or none yet.
             HydraError: The best checkpoint is lost and cannot be recomputed, or the checkpoints cannot be scored.
         """
-        from hydra_node.roles.sponsor.jobs.export import export_model
-        from hydra_node.roles.sponsor.jobs.kept_models import kept_instead_of_job
-        from hydra_node.roles.sponsor.model_keeping import export_kept
+        from hydra_node.jobs.export import export_model
+        from hydra_node.jobs.kept_models import kept_instead_of_job
+        from hydra_node.jobs.model_keeping import export_kept
 
         if kept := kept_instead_of_job(self._session, self.number):
             return export_kept(self._session, kept, Path(out), step, full_ngrams=full_ngrams)
@@ -55,7 +55,7 @@ class Job(EscrowHandle["Job"]):
 
         This only reads saved results, and computes nothing.
         """
-        from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
+        from hydra_node.jobs.checkpoints.folder import RunFolder
 
         return RunFolder.of_job(self._session.config.home, self._session.reader, self.number).curve()
 
@@ -66,7 +66,7 @@ class Job(EscrowHandle["Job"]):
             NoModelError: The job has no checkpoint, or none yet.
             UnsupportedModelError: The module lacks one of the job's parameters. Nothing has been copied.
         """
-        from hydra_node.roles.sponsor.jobs.export import load_into
+        from hydra_node.jobs.export import load_into
 
         load_into(self._session, self.number, model)
 
@@ -81,12 +81,12 @@ class Job(EscrowHandle["Job"]):
             threads: CPU threads that compute on this machine. Default: all.
             ray: Address of a trusted Ray cluster to replay on, such as "auto".
         """
-        from hydra_node.roles.verifier import verify_job
+        from hydra_node.jobs.verify import verify_job
 
         return verify_job(self._session, self.number, accuse=accuse, threads=threads, ray=ray)
 
     async def _follow(self, report: Listener) -> Job:
-        from hydra_node.roles.sponsor.jobs.follow import ModelExporter, resume
+        from hydra_node.jobs.follow import ModelExporter, resume
 
         await resume(self._session, report, self.number, ModelExporter(self._session))
         return self

@@ -79,7 +79,7 @@ class Storage:
             HydraError: No daemon is set, the content is private or missing, or Kubo fails.
         """
         from hydra_node.ipfs.kubo import bridge
-        from hydra_node.roles.participant import kubo
+        from hydra_node.storage import kubo
 
         path = Path(content).expanduser()
         with kubo.connect(self._session) as daemon:
@@ -106,7 +106,7 @@ class Storage:
             HydraError: No daemon is set, or the content is not found.
         """
         from hydra_node.ipfs.kubo import bridge
-        from hydra_node.roles.participant import kubo
+        from hydra_node.storage import kubo
 
         root = self._resolve(cid)
         if not _is_cid(cid):  # Kubo would tell strangers a campaign's CID, with which they could get its examples
@@ -121,7 +121,7 @@ class Storage:
         return session.host_key is not None if session.has_network else (session.config.home / HOST_FOLDER).exists()
 
     def _resolve(self, name: str) -> Cid:
-        from hydra_node.roles.sponsor.campaigns import data_sources
+        from hydra_node.campaigns import data_sources
 
         return Cid.parse(data_sources.look_up(self._session, name))
 

@@ -1,9 +1,9 @@
 """`Submission`, the object with which a contributor follows or withdraws data that it has given to a campaign."""
 
+from hydra_node.campaigns.contributing import workflow
+from hydra_node.campaigns.contributing.status import SubmissionStatus, statuses
 from hydra_node.client.escrow import Handle
 from hydra_node.events import Listener, Scored
-from hydra_node.roles.contributor import workflow
-from hydra_node.roles.contributor.status import SubmissionStatus, statuses
 
 
 class Submission(Handle[Scored]):

@@ -64,7 +64,7 @@ def transcribe(session: Session, request: TranscriptionRequest, model: Job | str
     with ExitStack() as stack:
         folder = model_folder(model, stack)
         if ray:
-            from hydra_node.roles.verifier import connect_to_ray
+            from hydra_node.jobs.verify import connect_to_ray
 
             stack.callback(connect_to_ray(ray))
         return run_resumable(session, partial(transcribe_archive, replace(request, on_ray=bool(ray)), folder))

@@ -237,7 +237,7 @@ class Volunteer:
         )
 
     def _describe_cards(self, trainers: list[Activity]) -> list[str]:
-        from hydra_node.roles.participant import graphics_cards
+        from hydra_node.machine import graphics_cards
 
         running = [each for each in trainers if each.state is not TrainerState.STOPPED]
         if running or not graphics_cards.nvidia_models():

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 from hydra_node.compute.data.samples import LazySamples, SampleSource
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.ipfs.ipld.unixfs import UnixfsKind
-from hydra_node.ipfs.kubo.client import IpfsClient
 
 if TYPE_CHECKING:
     from hydra_node.compute.engine.program import Program
@@ -29,7 +29,7 @@ PROGRAM_EXTRA_BYTES = 256 << 20
 class StoredFile:
     """One file of a job's program in the block store, with the `size` in bytes that its folder states for it."""
 
-    ipfs: IpfsClient
+    ipfs: Blocks
     name: str
     cid: Cid
     size: int
@@ -45,7 +45,7 @@ class StoredFile:
         return content
 
 
-def program_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
+def program_files(ipfs: Blocks, spec: TrainingSpec) -> list[StoredFile]:
     """List the files of a job's program in the block store, without downloading their content.
 
     Raises:
@@ -59,7 +59,7 @@ def program_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
     return [StoredFile(ipfs, entry.name, entry.cid, entry.size) for entry in entries]
 
 
-def input_bytes(ipfs: IpfsClient, spec: TrainingSpec) -> int:
+def input_bytes(ipfs: Blocks, spec: TrainingSpec) -> int:
     """Return the size of a job's dataset and program, without downloading them."""
     from hydra_node.datasets.sharded import open_dataset
 
@@ -76,7 +76,7 @@ def max_stored_bytes(content_bytes: int, roots: int = 1) -> int:
     return content_bytes + content_bytes // 64 + roots * 2 * MAX_BLOCK_BYTES
 
 
-def open_program(ipfs: IpfsClient, spec: TrainingSpec) -> Program:
+def open_program(ipfs: Blocks, spec: TrainingSpec) -> Program:
     """Fetch the graphs of a job's program from the block store, and check them against the job's spec.
 
     The weights are read only when they are needed. See `load_program` for the errors.
@@ -86,7 +86,7 @@ def open_program(ipfs: IpfsClient, spec: TrainingSpec) -> Program:
     return load_program(spec, program_files(ipfs, spec))
 
 
-def open_samples(ipfs: IpfsClient, program: Program) -> SampleSource:
+def open_samples(ipfs: Blocks, program: Program) -> SampleSource:
     """Open a job's dataset as a source of samples that are read on demand, and check that the first sample is valid.
 
     Raises:

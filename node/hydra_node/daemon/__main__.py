@@ -113,7 +113,7 @@ class EnrolledDaemon:
             return running.enter_context(background.serve(session))
 
         from hydra_node.daemon import training  # a daemon that only serves is spared the trainer's libraries
-        from hydra_node.roles.trainer.options import TrainerOptions
+        from hydra_node.trainer.options import TrainerOptions
 
         self.review_audits(reader)
         # It never adds stake. A faulty machine would otherwise lose one top-up after another, with nobody watching.

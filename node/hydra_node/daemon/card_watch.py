@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from hydra_node.daemon.owner_load import LastingLoad
-from hydra_node.roles.participant import graphics_cards
-from hydra_node.roles.participant.card_load import CardMeter
-from hydra_node.roles.participant.graphics_cards import CardReport
+from hydra_node.machine import graphics_cards
+from hydra_node.machine.card_load import CardMeter
+from hydra_node.machine.graphics_cards import CardReport
 
 BUSY_CARD_SECONDS = 4.0  # of load, after which a trainer frees the card
 

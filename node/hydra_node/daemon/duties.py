@@ -13,6 +13,9 @@ from collections import Counter
 from collections.abc import Callable
 from urllib.parse import urlsplit
 
+from hydra_node.campaigns.contributing.submit import reveal_due_submissions
+from hydra_node.campaigns.follow import keep_data, keep_review_current
+from hydra_node.campaigns.snapshots import CampaignFailedError
 from hydra_node.chain.abi.reverts import TokenRefusedError
 from hydra_node.chain.bindings.events import TrainerJoined, TrainerLeft
 from hydra_node.chain.contracts import actions, lifecycle
@@ -30,9 +33,6 @@ from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.job_files import NoModelError, pin_model
-from hydra_node.roles.contributor.submit import reveal_due_submissions
-from hydra_node.roles.sponsor.campaigns.follow import keep_data, keep_review_current
-from hydra_node.roles.sponsor.campaigns.snapshots import CampaignFailedError
 from hydra_node.runner import disk
 from hydra_node.session.config import Config
 from hydra_node.session.recovery import Cause, transient_cause
@@ -220,7 +220,7 @@ class DutyRunner:
 
     async def _track(self, job: int) -> None:
         """Keep and measure a sponsored job's checkpoints until it ends."""
-        from hydra_node.roles.sponsor.jobs.checkpoints.tracker import CurveTracker  # imports the kernels
+        from hydra_node.jobs.checkpoints.tracker import CurveTracker  # imports the kernels
 
         try:
             tracker = await asyncio.to_thread(CurveTracker.of, self._client, self._host, self._config.home, job)

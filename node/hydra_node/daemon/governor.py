@@ -16,10 +16,10 @@ from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publ
 from hydra_node.daemon.card_watch import CardWatch
 from hydra_node.daemon.owner_load import LoadMeter, OwnerDemand
 from hydra_node.events import Event, Joined, Notice, Step, Topic
+from hydra_node.machine.graphics_cards import busy_reason
+from hydra_node.networks.computers import MAX_TEXT_LENGTH, Computer, ComputerState
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.access import AWAITING_CONFIRMATION
-from hydra_node.roles.participant.computers import MAX_TEXT_LENGTH, Computer, ComputerState
-from hydra_node.roles.participant.graphics_cards import busy_reason
 from hydra_node.session.config import InvalidConfigError, LimitSource
 from hydra_node.session.limits import Limits
 from hydra_node.system import power

@@ -17,8 +17,8 @@ from hydra_node.daemon import background, volunteer_folder
 from hydra_node.daemon.enrollment import Enrollment
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Departure, Locked
-from hydra_node.roles.participant import locked_funds
-from hydra_node.roles.participant.locked_funds import JobRole
+from hydra_node.funds import locked
+from hydra_node.funds.locked import JobRole
 from hydra_node.session.node import WalletNode, network_and_account
 from hydra_node.session.registry import Rank, processes, request_retirement
 from hydra_node.session.session import Session
@@ -45,7 +45,7 @@ def leave(session: Session) -> Departure:
     else:
         _stop_all_but_duties(session, client)
 
-    remaining = locked_funds.recover_funds(session)
+    remaining = locked.recover_funds(session)
     # The last job may have ended only just now, and nobody who is told that it has left repeats the command.
     if not _needs_node(client):
         _stop_all_but_duties(session, client)
@@ -144,13 +144,13 @@ def _needs_node(client: ChainClient) -> bool:
     client.sender.tracker.refresh_all()  # first, or a commitment could be mined between the two questions
     if any(entry.state is TxState.SENT for entry in client.sender.outbox.unsettled()):
         return True
-    return any(part in (JobRole.SPONSOR, JobRole.CONTRIBUTOR) for _, part in locked_funds.roles_in_running_jobs(client))
+    return any(part in (JobRole.SPONSOR, JobRole.CONTRIBUTOR) for _, part in locked.roles_in_running_jobs(client))
 
 
 def _stop_idle_validator(session: Session, client: ChainClient) -> None:
     """Stop the validator unless it has a vote to cast. This comes last, because it may alone have a list of rewards."""
     folder = WalletNode(session).folder
-    if any(part is JobRole.VALIDATOR for _, part in locked_funds.roles_in_running_jobs(client)):
+    if any(part is JobRole.VALIDATOR for _, part in locked.roles_in_running_jobs(client)):
         if any(each.validates for each in processes(folder).values()):
             session.note("the validator declines new jobs, and keeps running to vote in those that it has")
         else:

@@ -16,11 +16,11 @@ from hydra_node.daemon.background import Mode
 from hydra_node.daemon.enrollment import Enrollment, lasting_password_file
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import AwaitingFunds, Busy, Notice, TokensMoved, Topic
+from hydra_node.funds.account import positive_amount
+from hydra_node.networks import joining
+from hydra_node.networks.membership import describe_wait
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.terms import usual_stake
-from hydra_node.roles.participant import networks
-from hydra_node.roles.participant.account import positive_amount
-from hydra_node.roles.participant.membership import describe_wait
 from hydra_node.session.config import LimitSource
 from hydra_node.session.node import CANNOT_SIGN, WalletNode, network_and_account
 from hydra_node.session.registry import Rank, find_daemon, processes
@@ -50,7 +50,7 @@ def start_training(
     confinement.warn_if_unconfined(session.note)
     former_rpc = session.config.rpc
     if link:
-        networks.configure_network(session, link, rpc, replace=False, name=name)
+        joining.configure_network(session, link, rpc, replace=False, name=name)
     elif name:
         raise InvalidOptionError("--name needs a link", remedy="remove it")
     elif rpc:

@@ -14,18 +14,16 @@ from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.daemon.activity import Activity
 from hydra_node.daemon.governor import CHECK_SECONDS, Governor
 from hydra_node.errors import InvalidOptionError
+from hydra_node.escrow.listing import require_job
 from hydra_node.events import Event, Joined, Listener, Notice, Step, Topic
+from hydra_node.funds.account import confirm_stake, positive_amount
+from hydra_node.networks.computers import core_speed, keep_host_informed
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.node.peer import PeerOptions
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.access import awaits_confirmation
 from hydra_node.protocol.jobs.registration import require_open
 from hydra_node.protocol.terms import usual_stake
-from hydra_node.roles.participant.account import confirm_stake, positive_amount
-from hydra_node.roles.participant.computers import core_speed, keep_host_informed
-from hydra_node.roles.participant.listing import require_job
-from hydra_node.roles.trainer.agent import train
-from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.session.config import Config, LimitSource
 from hydra_node.session.limits import STRANGER_UPLOAD_LIMIT, Limits
 from hydra_node.session.node import WalletNode
@@ -36,6 +34,8 @@ from hydra_node.session.session import Session
 from hydra_node.system import terminal
 from hydra_node.system.options import options_of
 from hydra_node.system.sandbox import confinement
+from hydra_node.trainer.agent import train
+from hydra_node.trainer.options import TrainerOptions
 
 PROGRESS_SECONDS = 5.0
 TRAINER_PEER = PeerOptions(relay_limit=0, stranger_limit=STRANGER_UPLOAD_LIMIT * 1e6)

@@ -21,9 +21,11 @@ from typing import Annotated, Any, ClassVar
 import msgspec
 from filelock import FileLock
 
+from hydra_node.campaigns.request import CampaignRequest
 from hydra_node.client.client import Client
 from hydra_node.client.transcribing import request_for, transcribe
 from hydra_node.collection.parts import RecordingRemovedError
+from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.dashboard.answers import describe_rows, shorten_table
 from hydra_node.dashboard.collections import own_collections
 from hydra_node.dashboard.copies import selection_digest, withdrawal_mark
@@ -36,15 +38,13 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Busy
 from hydra_node.hosting.network import HostedNetwork
 from hydra_node.ipfs.atomic_files import atomic_create
+from hydra_node.jobs.kept_models import model_folder
+from hydra_node.jobs.kept_texts import NGRAMS_PATTERN, TEXTS_FILE
+from hydra_node.jobs.records import load_record, save_record
+from hydra_node.jobs.request import JobRequest
 from hydra_node.models.exported.script import script_placeholders
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import AUTO_MODEL
-from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
-from hydra_node.roles.sponsor.jobs.kept_models import model_folder
-from hydra_node.roles.sponsor.jobs.kept_texts import NGRAMS_PATTERN, TEXTS_FILE
-from hydra_node.roles.sponsor.jobs.records import load_record, save_record
-from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system import filesystem
 from hydra_node.transcription import TranscriptFormat
 

@@ -3,15 +3,15 @@
 from dataclasses import dataclass, field
 from typing import Any
 
+from hydra_node.campaigns import intake, rounds
 from hydra_node.chain.bindings.events import Revoked
 from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.client.collections import HostedCollection
 from hydra_node.collection.folder import Collection
+from hydra_node.collection.review import indexing
+from hydra_node.collection.review.delivery import Delivery
+from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.dashboard.view import ChainView, ChainWatcher
-from hydra_node.roles.sponsor import rounds
-from hydra_node.roles.sponsor.campaigns.review import indexing, intake
-from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 

@@ -9,7 +9,7 @@ from hydra_node.client.client import Client
 from hydra_node.dashboard.group import with_qr_code
 from hydra_node.errors import HydraError
 from hydra_node.hosting.network import HostedNetwork
-from hydra_node.roles.sponsor import escrow
+from hydra_node.jobs import canceling
 
 
 class CommandKind(StrEnum):
@@ -107,4 +107,4 @@ def _cancel(client: Client, number: int) -> None:
     if any(each.number == number for each in client.collections()):
         client.collection(number).close()
     else:
-        escrow.cancel(client.session, number)  # as `Job.cancel` and `Campaign.cancel` both do
+        canceling.cancel(client.session, number)  # as `Job.cancel` and `Campaign.cancel` both do

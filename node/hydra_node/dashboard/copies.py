@@ -3,9 +3,9 @@
 import hashlib
 
 from hydra_node.chain.bindings.events import Revoked
+from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.review.submissions import IN_DATASET
 from hydra_node.dashboard.view import ChainView
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
-from hydra_node.roles.sponsor.campaigns.review.submissions import IN_DATASET
 
 
 def withdrawal_mark(view: ChainView, number: int) -> str:

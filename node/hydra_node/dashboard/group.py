@@ -12,7 +12,7 @@ from hydra_node.hosting import sharing
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import MemberBook
 from hydra_node.hosting.network import HostedNetwork, InvitationLinks
-from hydra_node.roles.sponsor.retraining import can_go_on_quickly
+from hydra_node.jobs.retraining import can_go_on_quickly
 from hydra_node.session.own_host import HOST_FOLDER
 
 

@@ -12,10 +12,12 @@ from typing import Any
 import msgspec
 from eth_utils.address import to_checksum_address
 
+from hydra_node.campaigns import rounds
 from hydra_node.chain.bindings.events import JobEnded
 from hydra_node.chain.contracts.lifecycle import end_reason, opening_event, phase_of
 from hydra_node.client.volunteer import VolunteerStatus
 from hydra_node.collection.folder import Collection
+from hydra_node.collection.review.submissions import Review
 from hydra_node.daemon.activity import Earning, TrainerState, earnings_of
 from hydra_node.dashboard import training
 from hydra_node.dashboard.actions import PageAction
@@ -33,19 +35,17 @@ from hydra_node.datasets.columns import with_role
 from hydra_node.errors import printable
 from hydra_node.evaluation.results import Outcome
 from hydra_node.events import Plan
+from hydra_node.jobs.planning.choices import quick_and_overnight
+from hydra_node.jobs.records import load_record
 from hydra_node.models.exported.script import script_placeholders
 from hydra_node.models.recipe import RECIPE_FILE, NetworkRecipe
+from hydra_node.networks.computers import Computer, ComputerState
 from hydra_node.protocol.campaigns.budget_queue import intake_of
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import claimed_for_data
-from hydra_node.roles.participant.computers import Computer, ComputerState
-from hydra_node.roles.sponsor import rounds
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review
-from hydra_node.roles.sponsor.job_choices import quick_and_overnight
-from hydra_node.roles.sponsor.jobs.records import load_record
 from hydra_node.session.limits import Limits
 
 MAX_JOBS = 50

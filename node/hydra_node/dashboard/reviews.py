@@ -9,12 +9,12 @@ from typing import Annotated, Any
 import msgspec
 from aiohttp import web
 
+from hydra_node.collection.review import display
+from hydra_node.collection.review.delivery import Delivery
+from hydra_node.collection.review.ledger import ItemState, ItemVerdict, ReviewLedger
+from hydra_node.collection.review.screening import LIMITS, ScreeningKind, unscreened
+from hydra_node.collection.review.submissions import PAGE_ITEMS, Review, ReviewedItem, ReviewedSubmission
 from hydra_node.datasets.campaign_manifest import correctable_columns
-from hydra_node.roles.sponsor.campaigns.review import display
-from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState, ItemVerdict, ReviewLedger
-from hydra_node.roles.sponsor.campaigns.review.screening import LIMITS, ScreeningKind, unscreened
-from hydra_node.roles.sponsor.campaigns.review.submissions import PAGE_ITEMS, Review, ReviewedItem, ReviewedSubmission
 from hydra_node.web.server import json_response, parse_query, read_json
 
 

@@ -8,9 +8,9 @@ from typing import Annotated, Any, Literal
 import msgspec
 from aiohttp import web
 
+from hydra_node.campaigns.editing import Sentence
 from hydra_node.client.client import Client
 from hydra_node.client.collections import HostedCollection
-from hydra_node.roles.sponsor.campaigns.editing import Sentence
 from hydra_node.web.searching import matcher, searchable
 from hydra_node.web.server import json_response, parse_query, read_json
 

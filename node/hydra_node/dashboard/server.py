@@ -23,6 +23,7 @@ from aiohttp.typedefs import Handler
 
 from hydra_node.chain.rpc.client import RETRY_SECONDS
 from hydra_node.client.client import Client
+from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.dashboard import commands, pages
 from hydra_node.dashboard.actions import CreateCampaign, ExportDataset, PageAction, ReopenCollection
 from hydra_node.dashboard.collections import ReviewIndex, describe_changes
@@ -40,10 +41,9 @@ from hydra_node.gateway.server import listen_url, load_certificate
 from hydra_node.hosting.certificate import ensure_certificate
 from hydra_node.hosting.network import HostedNetwork
 from hydra_node.p2p.address import parse_listen
-from hydra_node.roles.participant.withdrawals import network_name
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
+from hydra_node.storage.withdrawals import network_name
 from hydra_node.system import filesystem
 from hydra_node.web.server import WebServer, json_response, parse_json
 

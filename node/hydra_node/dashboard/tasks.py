@@ -23,7 +23,7 @@ from hydra_node.dashboard import actions
 from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, PageAction, Predict, StartJob
 from hydra_node.dashboard.transcripts.actions import AddRecordings, DownloadTranscripts, SpeakConsent, TrainAgain
 from hydra_node.errors import HydraError
-from hydra_node.roles.sponsor.jobs.records import load_record, save_record
+from hydra_node.jobs.records import load_record, save_record
 from hydra_node.system import filesystem, supervisor
 from hydra_node.system.processes import python_command
 

@@ -18,8 +18,9 @@ from hydra_node.evaluation import outcome_text, validation_text
 from hydra_node.evaluation.curve import ValidationCurve
 from hydra_node.evaluation.results import MIN_ROWS, Assessment, Outcome, Slice, SliceKind
 from hydra_node.evaluation.speakers import rename_in_outcome
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.networks.computers import Computer, ComputerState, count_trainers
 from hydra_node.protocol import settlements
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.jobs.certification_timing import committee_timing, describe_best_effort
@@ -28,7 +29,6 @@ from hydra_node.protocol.jobs.registration import enrollment
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.protocol.learning_curve import SCALE, StepMetrics, extend
 from hydra_node.protocol.settlements import SettlementDocument
-from hydra_node.roles.participant.computers import Computer, ComputerState, count_trainers
 from hydra_node.system.terminal import pluralize
 from hydra_node.web.cache import CachedDocument
 
@@ -156,7 +156,7 @@ def _spec(view: ChainView, number: int) -> TrainingSpec | None:
     return view.load(_read_spec, terms.spec_cid, terms.spec_hash).value
 
 
-def _read_spec(ipfs: IpfsClient, cid: str, digest: bytes) -> TrainingSpec:
+def _read_spec(ipfs: Blocks, cid: str, digest: bytes) -> TrainingSpec:
     return parse_published(ipfs.cat(Cid.parse(cid), MAX_SPEC_BYTES, timeout=FETCH_TIMEOUT), digest)
 
 
@@ -165,7 +165,7 @@ def _document(view: ChainView, number: int, result: Result) -> CachedDocument[Se
     return view.load(_read_document, number, result.root, result.total, result.evidence_cid)
 
 
-def _read_document(ipfs: IpfsClient, number: int, root: bytes, total: int, cid: str) -> SettlementDocument:
+def _read_document(ipfs: Blocks, number: int, root: bytes, total: int, cid: str) -> SettlementDocument:
     return settlements.fetch(ipfs, number, Result(root, total, False, [], cid), FETCH_TIMEOUT)
 
 
@@ -203,7 +203,7 @@ def _sample_metrics(view: ChainView, certifications: Sequence[Certification]) ->
     return [metrics for each in loaded for metrics in each.value or ()]
 
 
-def _read_metrics(ipfs: IpfsClient, certification: Certification) -> list[StepMetrics]:
+def _read_metrics(ipfs: Blocks, certification: Certification) -> list[StepMetrics]:
     return [step.metrics() for step in fetch_segment(ipfs, certification, FETCH_TIMEOUT)]
 
 

@@ -14,8 +14,8 @@ from hydra_node.dashboard.tasks import FolderInUseError, SavedTask, TaskRunner, 
 from hydra_node.dashboard.training import is_trained
 from hydra_node.dashboard.view import ChainWatcher
 from hydra_node.errors import HydraError
-from hydra_node.roles.sponsor import escrow
-from hydra_node.roles.sponsor.jobs.stopped import stopped_by_own_host
+from hydra_node.jobs import canceling
+from hydra_node.jobs.stopped import stopped_by_own_host
 from hydra_node.system import filesystem
 
 TASK_CHECK_SECONDS = 2.0
@@ -103,7 +103,7 @@ def _finish_cancellations(runner: TaskRunner, client: Client) -> None:
         try:
             if status.opened:
                 runner.stop_worker(task)
-                escrow.cancel(Client(client.config).session, status.opened)  # requests use `client` meanwhile
+                canceling.cancel(Client(client.config).session, status.opened)  # requests use `client` meanwhile
         except HydraError as error:
             runner.discard(task, action, f"it has started all the same, so end it on its own page: {error}")
         else:

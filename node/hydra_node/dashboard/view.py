@@ -17,14 +17,14 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import greeting
+from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.evaluation.results import Assessment, Outcome
-from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.participant.computers import Computer, fetch_computers
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
-from hydra_node.roles.sponsor.jobs import records
-from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
-from hydra_node.roles.sponsor.jobs.kept_models import KeptModel, list_kept_models
-from hydra_node.roles.sponsor.jobs.stopped import StoppedJob, load_stopped_job
+from hydra_node.ipfs.blocks import Blocks
+from hydra_node.jobs import records
+from hydra_node.jobs.checkpoints.folder import RunFolder
+from hydra_node.jobs.kept_models import KeptModel, list_kept_models
+from hydra_node.jobs.stopped import StoppedJob, load_stopped_job
+from hydra_node.networks.computers import Computer, fetch_computers
 from hydra_node.web.cache import CachedDocument, DocumentCache
 
 _BALANCE_SECONDS = 5.0
@@ -93,9 +93,7 @@ class ChainWatcher:
         home: Hydra's home directory, which holds the checkpoints, evaluations and reviews.
     """
 
-    def __init__(
-        self, client: ChainClient, ipfs: IpfsClient, wallets: Callable[[], dict[str, str]], home: Path
-    ) -> None:
+    def __init__(self, client: ChainClient, ipfs: Blocks, wallets: Callable[[], dict[str, str]], home: Path) -> None:
         self._home = home
         self._client = client
         self._wallets = wallets

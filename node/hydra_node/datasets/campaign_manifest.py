@@ -22,7 +22,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import require_unixfs
 
 if TYPE_CHECKING:
-    from hydra_node.ipfs.kubo.client import IpfsClient
+    from hydra_node.ipfs.blocks import Blocks
 
 
 MAX_GROUP_NAME = 300
@@ -30,7 +30,7 @@ _FORMAT = "hydra-dataset-2"
 
 
 class ContentSource(Protocol):
-    """Anything that fetches IPFS content by its CID and verifies its hash, such as an `IpfsClient`."""
+    """Anything that fetches IPFS content by its CID and verifies its hash, such as an `Blocks`."""
 
     def cat(self, cid: Cid, max_bytes: int = ...) -> bytes:
         """Return the contents of the file with this CID, which may have at most `max_bytes`."""
@@ -226,7 +226,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         return manifest
 
 
-def save(client: IpfsClient, manifest: Manifest) -> Cid:
+def save(client: Blocks, manifest: Manifest) -> Cid:
     """Store a campaign's manifest in IPFS, pin it together with the data that it links to, and return its CID.
 
     Raises:

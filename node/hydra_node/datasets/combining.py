@@ -18,8 +18,8 @@ from hydra_node.datasets.lineage import Lineage
 from hydra_node.datasets.readers import Report, values
 from hydra_node.datasets.row_keys import row_key
 from hydra_node.datasets.spelling import distinct_names
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 
 
 @dataclass(frozen=True)
@@ -68,7 +68,7 @@ class _Part:
 
 
 def combine(
-    ipfs: IpfsClient,
+    ipfs: Blocks,
     sources: Mapping[str, sharded.DatasetReader],
     report: Report,
     *,

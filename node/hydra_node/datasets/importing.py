@@ -15,8 +15,8 @@ from hydra_node.datasets.exporting.tables import write_rows
 from hydra_node.datasets.lineage import NO_LICENSE
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import Table, open_table
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.system.sandbox.scratch import temporary_folder
 
 _FILE_CID = r"Qm[1-9A-HJ-NP-Za-km-z]{44}|baf(?:yb|kr)ei[a-z2-7]{52}"
@@ -41,7 +41,7 @@ def dataset_cid(source: str) -> Cid | None:
 
 @contextmanager
 def scan(
-    ipfs: IpfsClient,
+    ipfs: Blocks,
     source: str,
     options: ReadOptions,
     report: Report,
@@ -90,7 +90,7 @@ def _keeping_roles(columns: Sequence[Column], options: ReadOptions) -> ReadOptio
 
 
 def create(
-    ipfs: IpfsClient,
+    ipfs: Blocks,
     source: str,
     options: ReadOptions,
     *,

@@ -24,7 +24,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.system import filesystem
 
 if TYPE_CHECKING:
-    from hydra_node.ipfs.kubo.client import IpfsClient
+    from hydra_node.ipfs.blocks import Blocks
 
 
 _START = b"\xa1\x65boxes"
@@ -79,7 +79,7 @@ class UnsealingSource:
     Nothing that is decrypted enters the block store, from which peers could fetch it.
     """
 
-    ipfs: IpfsClient
+    ipfs: Blocks
     folder: Path
 
     def cat(self, cid: Cid, max_bytes: int = items.MAX_PAYLOAD_BYTES) -> bytes:

@@ -41,9 +41,9 @@ from hydra_node.datasets.columns import (
 )
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError, unsupported_task_error
 from hydra_node.datasets.lineage import DataTerms, Lineage
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.system.sandbox.scratch import temporary_folder
 
 if TYPE_CHECKING:
@@ -201,7 +201,7 @@ def open_dataset(ipfs: ContentSource, cid: Cid) -> DatasetReader:
     pin within its `nbytes`.
 
     Args:
-        ipfs: The source of the blocks, such as an `IpfsClient`.
+        ipfs: The source of the blocks, such as an `Blocks`.
         cid: CID of the manifest.
 
     Raises:
@@ -227,7 +227,7 @@ def _open_manifest(ipfs: ContentSource, cid: Cid, node: dag.Node) -> DatasetRead
 
 
 def write(
-    ipfs: IpfsClient,
+    ipfs: Blocks,
     columns: Sequence[Column],
     rows: Iterable[Row],
     *,
@@ -246,7 +246,7 @@ def write(
 
 
 def write_batches(
-    ipfs: IpfsClient,
+    ipfs: Blocks,
     columns: Sequence[Column],
     batches: Iterable[Mapping[str, ColumnValues]],
     *,
@@ -261,7 +261,7 @@ def write_batches(
 
 
 def _write_tables(
-    ipfs: IpfsClient, columns: Sequence[Column], tables: Iterable[Any], license_name: str, lineage: Lineage | None
+    ipfs: Blocks, columns: Sequence[Column], tables: Iterable[Any], license_name: str, lineage: Lineage | None
 ) -> Cid:
     check_columns(columns)
     shards = _encode_shards(tables, limit=max(SHARD_BYTES, _COLUMN_BYTES * len(columns)))
@@ -333,7 +333,7 @@ def _encode_parts(rows: Any) -> Iterator[tuple[bytes, int]]:
         yield parquet.encode(rows.slice(start, stop - start)), stop - start
 
 
-def _add_partition(ipfs: IpfsClient, shards: Iterable[tuple[bytes, int]]) -> _Partition | None:
+def _add_partition(ipfs: Blocks, shards: Iterable[tuple[bytes, int]]) -> _Partition | None:
     rows = nbytes = 0
     with temporary_folder() as folder:
         for data, count in shards:

@@ -4,6 +4,6 @@ Start at `network.Devnet`, which starts and stops all of it. `chains` launches t
 from `accounts`, and `deployer` gives it contracts and hands out funds. `services` runs the bootstrap peer, and
 `workers` the validator and the trainers. `network_file` tells other commands where the devnet is.
 
-`embedded` is the default chain, which runs on py-evm and is served by `jsonrpc`. A hosted network uses both of them
-too. This package may import `chain`, `p2p` and `ipfs`, but runs the roles only as separate programs.
+`embedded_chain` runs the default chain, which is `chain.embedded`. This package may import `chain`, `p2p` and `ipfs`,
+but runs validators and trainers only as separate programs.
 """

@@ -22,6 +22,7 @@ from urllib.parse import urlsplit
 
 import psutil
 
+from hydra_node.chain.blocks import GAS_LIMIT
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.wallet.password import PASSWORD_VARIABLE
@@ -35,7 +36,6 @@ MNEMONIC_VARIABLE = "DEVNET_MNEMONIC"
 DEV_ACCOUNTS = 10
 DEV_ETHER = 1_000_000
 CHAIN_ID = 1337
-GAS_LIMIT = 60_000_000  # of a block, as on Ethereum
 START_SECONDS = 60.0
 _INSTALL_REMEDY = "use the built-in --chain embedded, or run `make install` in a checkout and use its hydra-node"
 
@@ -182,7 +182,7 @@ def _listens(pid: int, port: int) -> bool:
 
 
 def _embedded(spec: ChainSpec, port: str) -> Iterator[str]:
-    yield from python_command("-m", "hydra_node.devnet.embedded", "--port", port)
+    yield from python_command("-m", "hydra_node.devnet.embedded_chain", "--port", port)
     yield from ("--block-time", str(spec.block_time), "--chain-id", str(spec.chain_id))
     if spec.data is not None:
         yield from ("--data", str(spec.data))

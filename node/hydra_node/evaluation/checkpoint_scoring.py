@@ -18,8 +18,8 @@ from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.evaluation.curve import Criterion, CurvePoint, ValidationCurve, scored_samples
 from hydra_node.evaluation.metrics import Metric, Prediction
 from hydra_node.evaluation.results import Validation
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.unixfs import cid_of
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.recipe import ModuleRecipe, NetworkRecipe, Recipe, TransformersRecipe
 from hydra_node.models.saving import read_recipe
 
@@ -41,7 +41,7 @@ class CheckpointScorer:
     validation: Validation
 
     @classmethod
-    def of(cls, ipfs: IpfsClient, model: FlatModel, validation: Validation | None = None) -> Self:
+    def of(cls, ipfs: Blocks, model: FlatModel, validation: Validation | None = None) -> Self:
         """Create a scorer for the job of `model`, reading its validation samples from the block store.
 
         Raises StorageError.

@@ -19,7 +19,7 @@ from hydra_node.evaluation.metrics import Metric, Prediction, gives_one_answer
 from hydra_node.evaluation.predictions import KnownRecipe, metric_of, predict
 from hydra_node.evaluation.results import MIN_ROWS, Confusion, Outcome
 from hydra_node.events import with_progress
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.models.exported.inferred_recipe import infer_recipe
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, decode_recipe
@@ -58,7 +58,7 @@ class _Run(NamedTuple):
 
 
 def evaluate_on_test_set(
-    ipfs: IpfsClient, contenders: Sequence[Contender], holdout: Holdout, report: Report
+    ipfs: Blocks, contenders: Sequence[Contender], holdout: Holdout, report: Report
 ) -> list[Outcome]:
     """Score exported models on the same rows of a test set, overall and by class and group. Return one result for each.
 

@@ -19,8 +19,8 @@ from hydra_node.evaluation.metrics import Prediction
 from hydra_node.evaluation.predictions import KnownRecipe, predict, predict_samples
 from hydra_node.evaluation.results import Validation
 from hydra_node.events import with_progress
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, decode_recipe
 
 _FURTHER_ROWS = 100
@@ -41,7 +41,7 @@ class HeldOutRows:
     validation: Validation
 
     @classmethod
-    def open(cls, ipfs: IpfsClient, spec: TrainingSpec, recipe: KnownRecipe, validation: Validation) -> Self:
+    def open(cls, ipfs: Blocks, spec: TrainingSpec, recipe: KnownRecipe, validation: Validation) -> Self:
         """Open the held-out rows of the job with this `spec`. Raises StorageError if no peer provides them."""
         cid = Cid.parse(spec.dataset if validation.positions else validation.dataset)
         return cls(sharded.open_dataset(ipfs, cid), recipe, validation)

@@ -16,7 +16,7 @@ from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.row_keys import row_key
 from hydra_node.evaluation import groups
 from hydra_node.evaluation.groups import Group
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
 
 MAX_ROWS = 1_000_000
 MAX_GROUP_COLUMNS = 8
@@ -40,7 +40,7 @@ class Holdout:
 
 
 @contextmanager
-def open_holdout(ipfs: IpfsClient, holdout: Holdout, trained: Sequence[Column], report: Report) -> Iterator[Table]:
+def open_holdout(ipfs: Blocks, holdout: Holdout, trained: Sequence[Column], report: Report) -> Iterator[Table]:
     """Open a test set as a table, for as long as the context lasts.
 
     Of a source with several splits, the one named "test" is read by default.

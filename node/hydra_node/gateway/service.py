@@ -17,9 +17,12 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.client.client import Client
+from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.daemon.training import limit_source, train_within
 from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.escrow.listing import require_job
 from hydra_node.events import GatewayStarted, Listener, Notice, Topic
+from hydra_node.funds.account import confirm_stake
 from hydra_node.gateway.compute.pool import ComputeOptions
 from hydra_node.gateway.compute.routes import ComputeService
 from hydra_node.gateway.compute.tabs import VolunteerTabs
@@ -42,19 +45,16 @@ from hydra_node.gateway.people.routes import PeopleDataApi
 from hydra_node.gateway.people.writing import WritingApi
 from hydra_node.gateway.server import Gateway, is_loopback, listen_url, load_certificate
 from hydra_node.gateway.translation import Translation
+from hydra_node.networks.computers import keep_host_informed
 from hydra_node.p2p.address import parse_listen
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
-from hydra_node.roles.participant.account import confirm_stake
-from hydra_node.roles.participant.computers import keep_host_informed
-from hydra_node.roles.participant.listing import require_job
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
-from hydra_node.roles.trainer.agent import BannedError
-from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import Registration
 from hydra_node.system.options import Flag, Options
+from hydra_node.trainer.agent import BannedError
+from hydra_node.trainer.options import TrainerOptions
 from hydra_node.web.cache import DocumentCache
 
 MIN_PAYOUT = "0.001"

@@ -24,7 +24,7 @@ from hydra_node.hosting.members import MemberBook
 from hydra_node.hosting.treasury import NOTICE_SECONDS
 
 if TYPE_CHECKING:
-    from hydra_node.devnet.embedded.evm import EvmChain
+    from hydra_node.chain.embedded.evm import EvmChain
 
 log = logging.getLogger(__name__)
 

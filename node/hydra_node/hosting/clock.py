@@ -18,9 +18,9 @@ from pathlib import Path
 from eth.abc import SignedTransactionAPI
 
 from hydra_node.chain.bindings.events import DrawRequested
+from hydra_node.chain.embedded.evm import EvmChain
+from hydra_node.chain.embedded.producer import BlockProducer
 from hydra_node.chain.events.layouts import layout_of
-from hydra_node.devnet.embedded.evm import EvmChain
-from hydra_node.devnet.embedded.producer import BlockProducer
 
 TICK_SECONDS = 0.05
 MAX_TICK_SECONDS = 5.0

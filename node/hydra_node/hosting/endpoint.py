@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from hydra_node.chain.embedded import jsonrpc
 from hydra_node.chain.rpc import greeting
 from hydra_node.chain.rpc.greeting import Application, Greeting, GreetingReply, Refusal
 from hydra_node.chain.rpc.host_connection import MAX_IDLE_SECONDS
-from hydra_node.devnet import jsonrpc
 from hydra_node.hosting.member_api import BYTES_PER_SECOND, REQUEST_SECONDS, MemberBudget, Methods
 from hydra_node.p2p.errors import HandshakeFailedError, NotAdmittedError
 from hydra_node.p2p.identity import Identity

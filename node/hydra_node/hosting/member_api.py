@@ -20,11 +20,11 @@ from rlp.codec import DecodingError, consume_length_prefix  # type: ignore[impor
 from hydra_node.chain.abi import artifacts
 from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.embedded.api import BlockTag, EthApi, decode_transaction
+from hydra_node.chain.embedded.jsonrpc import INVALID_PARAMS, Data, LogFilter, RefusalError, SimulatedCall
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import CHUNK_BLOCKS
 from hydra_node.chain.rpc.greeting import STANDING, MemberStanding
-from hydra_node.devnet.embedded.api import BlockTag, EthApi, decode_transaction
-from hydra_node.devnet.jsonrpc import INVALID_PARAMS, Data, LogFilter, RefusalError, SimulatedCall
 from hydra_node.hosting.members import HostService, MemberBook
 
 Methods = dict[str, Callable[..., Any]]

@@ -33,11 +33,11 @@ from hydra_node.hosting.members import HostInvitation, HostService, MemberBook
 from hydra_node.hosting.operator_api import HostState
 from hydra_node.hosting.recovery.chain_record import ChainRecord, Credits
 from hydra_node.hosting.treasury import OPERATOR
+from hydra_node.jobs.stopped import list_stopped_jobs
+from hydra_node.networks.computers import ComputerState, describe_computers
+from hydra_node.networks.join_link import InvitationLink
 from hydra_node.p2p.admission import MAX_MEMBERS
 from hydra_node.p2p.identity import Identity
-from hydra_node.roles.participant.computers import ComputerState, describe_computers
-from hydra_node.roles.participant.join_link import InvitationLink
-from hydra_node.roles.sponsor.jobs.stopped import list_stopped_jobs
 from hydra_node.session import config as settings
 from hydra_node.session.own_host import HOST_FOLDER
 from hydra_node.session.registry import Rank
@@ -441,7 +441,7 @@ class HostedNetwork:
         from hydra_node.hosting.recovery.backups import write_backup
         from hydra_node.hosting.recovery.replacement import load_record, refuse_newer
         from hydra_node.hosting.upkeep import tidy_collections
-        from hydra_node.roles.participant.own_host import awaits_migration
+        from hydra_node.networks.own_host import awaits_migration
 
         path = Path(file).absolute()
         self._require_network()
@@ -576,7 +576,7 @@ class HostedNetwork:
         """Migrate an earlier release's files, unless the host runs, and delete the owner's damaged databases."""
         from hydra_node.hosting import migration
         from hydra_node.hosting.recovery.replacement import ON_REQUEST, prepare_chain
-        from hydra_node.roles.participant.own_host import awaits_migration
+        from hydra_node.networks.own_host import awaits_migration
 
         folder, home = self._folder, self._session.config.home
         if not folder.exists():
@@ -639,11 +639,11 @@ class HostedNetwork:
 
     def _require_free_home(self) -> None:
         """Raise HydraError, before anything has started, if the owner could not join."""
-        from hydra_node.roles.participant import networks
+        from hydra_node.networks import joining
 
         check_name(self._session.wallet_name)
         try:
-            networks.check_can_join_host(self._session, replace=self.is_own)
+            joining.check_can_join_host(self._session, replace=self.is_own)
         except HydraError as error:
             remedy = "to host a network beside the one that it uses, set HYDRA_HOME to another folder"
             raise HydraError(error.what, remedy=remedy) from None
@@ -694,7 +694,7 @@ class HostedNetwork:
             self._session.note(f"the host starts again {when}; to end that: hydra-node host stop")
 
     def _join(self, state: HostState) -> None:
-        from hydra_node.roles.participant import membership, networks
+        from hydra_node.networks import joining, membership
 
         session, host_key = self._session, self._folder.identity().public_key
         # The owner's key follows from the host's, so that a backup restores both, and the owner keeps their jobs.
@@ -702,7 +702,7 @@ class HostedNetwork:
         invitation = self._invite(1, is_for_owner=True)
         link = InvitationLink(host_key, invitation.secret, self._own_addresses(state))
         try:
-            networks.enter_hosted(session, link, membership.choose_name(""))
+            joining.enter_hosted(session, link, membership.choose_name(""))
         finally:
             self._rpc().request(operator_api.REVOKE, invitation.number)
 

@@ -4,7 +4,7 @@ import msgspec
 
 from hydra_node.hosting.members import HostService
 from hydra_node.hosting.reach import HostReachability
-from hydra_node.roles.participant.computers import Computer
+from hydra_node.networks.computers import Computer
 
 STATE = "hydra_state"
 """The method that returns the running host's `HostState`."""

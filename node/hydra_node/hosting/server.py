@@ -17,14 +17,14 @@ from eth_utils.address import to_canonical_address
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.embedded.api import EthApi
+from hydra_node.chain.embedded.evm import EvmChain
+from hydra_node.chain.embedded.jsonrpc import RefusalError
+from hydra_node.chain.embedded.store import ChainDatabase
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import greeting
 from hydra_node.chain.rpc.greeting import Application, Refusal
 from hydra_node.chain.wallet.signatures import recover_signer
-from hydra_node.devnet.embedded.api import EthApi
-from hydra_node.devnet.embedded.evm import EvmChain
-from hydra_node.devnet.embedded.store import ChainDatabase
-from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people.store import PeopleStore
 from hydra_node.hosting import (
@@ -49,13 +49,13 @@ from hydra_node.hosting.recovery import backups, replacement
 from hydra_node.hosting.recovery.chain_record import ChainRecord
 from hydra_node.hosting.services import NextCampaigns, OrganizerPage, ServiceProcess
 from hydra_node.hosting.treasury import OPERATOR, Treasury
+from hydra_node.networks.computers import UNCONFIRMED, Computer, ComputerState
+from hydra_node.networks.membership import is_valid_name
 from hydra_node.p2p.address import ANY_IPV4, default_route_host, is_dualstack, is_loopback, is_public, local_hosts
 from hydra_node.p2p.admission import MemberEntry, MemberFilter, Membership
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.tasks import in_background, race
-from hydra_node.roles.participant.computers import UNCONFIRMED, Computer, ComputerState
-from hydra_node.roles.participant.membership import is_valid_name
 from hydra_node.system.filesystem import write_private
 from hydra_node.system.routes import mdns
 

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import psutil
 
+from hydra_node.campaigns.rounds import needs_next_campaign
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
@@ -29,7 +30,6 @@ from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import HostService, MemberBook
 from hydra_node.hosting.treasury import OPERATOR
 from hydra_node.p2p.identity import Identity
-from hydra_node.roles.sponsor.rounds import needs_next_campaign
 from hydra_node.session import config as settings
 from hydra_node.system import database, filesystem, supervisor
 from hydra_node.system.memory import MEMORY_SHARE

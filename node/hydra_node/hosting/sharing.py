@@ -13,9 +13,9 @@ from hydra_node.chain.contracts.projection import projection_of
 from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
 from hydra_node.hosting.folder import HostFolder
+from hydra_node.jobs.kept_models import list_kept_models, load_kept_model, model_folder
+from hydra_node.jobs.records import load_record, save_record
 from hydra_node.models.exported.script import script_placeholders
-from hydra_node.roles.sponsor.jobs.kept_models import list_kept_models, load_kept_model, model_folder
-from hydra_node.roles.sponsor.jobs.records import load_record, save_record
 
 _FILE = "shared-model.json"
 

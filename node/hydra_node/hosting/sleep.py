@@ -6,7 +6,7 @@ from typing import NoReturn
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import running_jobs
-from hydra_node.devnet.embedded.evm import EvmChain
+from hydra_node.chain.embedded.evm import EvmChain
 from hydra_node.errors import HydraError
 from hydra_node.system import power
 

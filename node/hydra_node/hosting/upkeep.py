@@ -6,20 +6,20 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from hydra_node.campaigns.rounds import running_campaigns
 from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc import hosted_url
+from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.errors import HydraError
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.recovery.chain_record import ChainRecord
 from hydra_node.ipfs.blockstore.erasure import erase
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.roles.participant.withdrawals import withdrawn_from
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
-from hydra_node.roles.sponsor.rounds import running_campaigns
+from hydra_node.storage.withdrawals import withdrawn_from
 from hydra_node.system.sandbox import scratch
 
 INTERVAL_SECONDS = 10.0

@@ -3,7 +3,8 @@
 Content is split into *blocks*, each named by its hash, the *CID*. Blocks link to others by CID and so form a *DAG*. A
 *pin* keeps a root and all its descendants from garbage collection.
 
-`ipld` defines these formats, `blockstore` keeps blocks on disk, and `kubo` offers them through the RPC API of Kubo, the
-reference implementation of IPFS. `atomic_files` and `threads` are helpers. The package knows nothing of peers: missing
-blocks arrive through callbacks that `p2p.host` supplies. Start reading at `kubo.client.IpfsClient`.
+Start at `blocks.Blocks`, the interface through which other packages store and read content. `ipld` defines the formats,
+and `blockstore` keeps blocks on disk. `sandbox_pipe` gives a sandboxed process its job's blocks, and `kubo` speaks the
+RPC API of Kubo, the reference implementation of IPFS. `atomic_files` and `threads` are helpers. The package knows
+nothing of peers: missing blocks arrive through callbacks that `p2p.host` supplies.
 """

@@ -1,6 +1,6 @@
 """Threads for the store's own disk access and hashing.
 
-Callers of `IpfsClient` block threads of asyncio's default pool until this process has answered them. If answering
+Callers of `Blocks` block threads of asyncio's default pool until this process has answered them. If answering
 needed that pool too, enough simultaneous callers would deadlock it.
 """
 
@@ -21,7 +21,7 @@ _decoder = ShrinkingPool(1, "decoder")
 async def to_store_thread[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Like `asyncio.to_thread`, but in the block store's own thread pool.
 
-    `function` must never wait for an `IpfsClient` or the network, since answering those needs this pool.
+    `function` must never wait for an `Blocks` or the network, since answering those needs this pool.
     """
     call = partial(function, *args, **kwargs)
     return await asyncio.get_running_loop().run_in_executor(_pool, contextvars.copy_context().run, call)

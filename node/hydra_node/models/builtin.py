@@ -26,7 +26,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import feature_shape, never_missing, one_hot_ranges, to_features
 from hydra_node.datasets.splitting import describe_split, split_dataset
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.models.draft import Draft, classification_loss, count_trainable
 from hydra_node.models.estimates import ROWS_PER_CLASS, RowSample, SampleCounts, job_schedule
 from hydra_node.models.exported.weights import CNN_CHANNELS, MAX_FEATURES, MLP_WIDTH, count_outputs, read_network
@@ -91,7 +91,7 @@ def network_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Te
 
 
 def draft(
-    ipfs: IpfsClient,
+    ipfs: Blocks,
     network: SmallModel,
     data: sharded.DatasetReader,
     options: TrainingOptions,

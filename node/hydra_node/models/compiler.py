@@ -27,8 +27,8 @@ from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets import sharded
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import buckets, builtin, estimates, phones
 from hydra_node.models.draft import Draft, explain_unsupported_model
 from hydra_node.models.gradient_check import GradientCheck, affordable_tokens, check_gradient
@@ -151,7 +151,7 @@ def _placeholder_batch(feeds: Sequence[Feed], rows: int, length: int) -> dict[st
 
 
 def draft_model(
-    ipfs: IpfsClient,
+    ipfs: Blocks,
     model: str,
     dataset: Cid,
     options: TrainingOptions,
@@ -199,7 +199,7 @@ def draft_model(
 
 
 def compile_draft(
-    ipfs: IpfsClient,
+    ipfs: Blocks,
     drafted: Draft,
     options: TrainingOptions,
     folder: Path,

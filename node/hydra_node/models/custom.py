@@ -16,7 +16,7 @@ from hydra_node.compute.fidelity.layer_checks import refuse_gradient_hooks
 from hydra_node.datasets.columns import Row
 from hydra_node.datasets.lineage import DataTerms
 from hydra_node.datasets.splitting import array_key, split_by_keys
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.models.draft import Draft, count_trainable, store_samples
 from hydra_node.models.hyperparameters import FROM_SCRATCH, schedule
 from hydra_node.models.input_fields import find_input_fields
@@ -32,7 +32,7 @@ Sample = dict[str, NDArray[Any]]
 
 
 def draft(
-    ipfs: IpfsClient,
+    ipfs: Blocks,
     module: nn.Module,
     loss: Loss,
     data: Data,

@@ -27,8 +27,8 @@ from hydra_node.datasets.columns import Column, Row
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.datasets.splitting import Split
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.estimates import SampleCounts
 from hydra_node.models.hyperparameters import Defaults
 from hydra_node.models.options import ANOTHER_MODEL
@@ -140,7 +140,7 @@ def explain_unsupported_model(drafted: Draft) -> Iterator[None]:
 
 
 def store_samples(
-    ipfs: IpfsClient, feeds: Sequence[Feed], samples: Iterator[Row], license_name: str, lineage: Lineage | None = None
+    ipfs: Blocks, feeds: Sequence[Feed], samples: Iterator[Row], license_name: str, lineage: Lineage | None = None
 ) -> tuple[Cid, Sequence[int]]:
     """Store a job's preprocessed samples as a dataset in IPFS.
 

@@ -1,4 +1,4 @@
-"""Starts what every participant runs: a peer, a block store, and a local Kubo RPC server that gives access to both.
+"""Starts what every participant runs: a peer, a block store, and a Kubo RPC server for other programs.
 
 "Host" has libp2p's meaning here, a running peer with its services. It is unrelated to the machine that hosts a network
 for a group, which is the subject of `hydra_node.hosting`.
@@ -6,17 +6,18 @@ for a group, which is the subject of `hydra_node.hosting`.
 
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
 from filelock import FileLock, Timeout
 
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.maintenance import collect_garbage, complete_pins
+from hydra_node.ipfs.blockstore.online import NodeBlocks
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.server import KuboRpcServer
 from hydra_node.p2p.address import PeerAddress, is_dualstack, is_loopback, parse_listen
 from hydra_node.p2p.dht.service import STATE_FILE, load_state
@@ -47,8 +48,7 @@ class Host:
         node: Peer connections and the DHT.
         store: Local block store.
         exchange: Block exchange with other peers.
-        ipfs: Synchronous client of the Kubo RPC server. From asyncio code, call it with `asyncio.to_thread`.
-        api: URL of the Kubo RPC server. It includes the server's password, so never print it.
+        ipfs: The store and the peers, for blocking code. From asyncio code, call it with `asyncio.to_thread`.
         address: Address that other peers can dial.
         reader: Downloads whole files from peers. Unlike a pin through `ipfs`, such a download can be canceled.
     """
@@ -58,8 +58,7 @@ class Host:
     node: PeerNode
     store: BlockStore
     exchange: BlockExchange
-    ipfs: IpfsClient
-    api: str = field(repr=False)
+    ipfs: Blocks
     address: PeerAddress
     reader: FetchingReader
 
@@ -130,20 +129,20 @@ class Host:
             exchange = BlockExchange(node, store, upload_limit)
             node.relay.uploads = exchange.uploads  # relaying counts toward the upload limit
 
-            # Serve the store to this machine's threads and processes.
-            rpc = await stack.enter_async_context(KuboRpcServer(store, exchange.fetch, exchange.fetch_leaves))
-            ipfs = stack.enter_context(IpfsClient(rpc.api, store=store))
+            # Serve the store to this process's threads.
             reader = FetchingReader(store, exchange.fetch, exchange.fetch_leaves)
+            ipfs = await stack.enter_async_context(NodeBlocks(store, reader))
 
-            # The directory's own node also announces, repairs and cleans the store.
+            # The directory's own node also announces, repairs and cleans the store, and serves it to other programs.
             if not guest:
+                rpc = await stack.enter_async_context(KuboRpcServer(store, exchange.fetch, exchange.fetch_leaves))
                 tasks = await stack.enter_async_context(TaskOwner())
                 tasks.start(exchange.provide_pins())
                 tasks.start(complete_pins(store, reader))
                 tasks.start(collect_garbage(store))
                 stack.enter_context(_published(directory / API_FILE, rpc.api))
                 stack.enter_context(_published(directory / ADDRESS_FILE, str(node.address)))
-            yield cls(directory, identity, node, store, exchange, ipfs, rpc.api, node.address, reader)
+            yield cls(directory, identity, node, store, exchange, ipfs, node.address, reader)
 
 
 def lock_directory(directory: Path, *, label: str) -> contextlib.AbstractContextManager[object]:

@@ -16,9 +16,9 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards import NO_ROOT, InvalidRewardsError, RewardTree, claim
 from hydra_node.chain.tx.transactions import UnconfirmedRevertError
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import campaign_terms
 
 
@@ -44,7 +44,7 @@ def latest_evidence(history: EventStore) -> dict[int, str]:
     return {event.job_id: event.result.evidence_cid for event in history.find(RoundSettled)}
 
 
-async def reward_tree(client: ChainClient, ipfs: IpfsClient, job_id: int) -> RewardTree | None:
+async def reward_tree(client: ChainClient, ipfs: Blocks, job_id: int) -> RewardTree | None:
     """Download the Merkle tree of a job's rewards, and verify it against the root on chain.
 
     Returns:
@@ -62,7 +62,7 @@ async def reward_tree(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Rew
     return await asyncio.to_thread(RewardTree.from_document, job_id, document, result.root)
 
 
-async def claim_job(client: ChainClient, ipfs: IpfsClient, job_id: int) -> int:
+async def claim_job(client: ChainClient, ipfs: Blocks, job_id: int) -> int:
     """Claim the unpaid reward of the client's wallet in one job, and return the amount paid in wei, which may be 0."""
     tree = await reward_tree(client, ipfs, job_id)
     return 0 if tree is None else await asyncio.to_thread(claim, client, tree, client.address)
@@ -102,7 +102,7 @@ class RewardAmounts:
     unreadable: tuple[int, ...]
 
 
-async def claim_everything(client: ChainClient, ipfs: IpfsClient) -> RewardAmounts:
+async def claim_everything(client: ChainClient, ipfs: Blocks) -> RewardAmounts:
     """Settle this wallet's submission deposits, claim its rewards from every job, and return the rewards paid."""
     await asyncio.to_thread(client.history.refresh)
     await asyncio.to_thread(settle_bonds, client)
@@ -111,7 +111,7 @@ async def claim_everything(client: ChainClient, ipfs: IpfsClient) -> RewardAmoun
     return RewardAmounts({job: amount for job, amount in paid.items() if amount}, unreadable)
 
 
-async def claimable(client: ChainClient, ipfs: IpfsClient, account: str, jobs: Iterable[int]) -> RewardAmounts:
+async def claimable(client: ChainClient, ipfs: Blocks, account: str, jobs: Iterable[int]) -> RewardAmounts:
     """Return the rewards that `account` has earned in the given `jobs` but not yet claimed. No transaction is sent."""
     trees, unreadable = await _fetch_trees(client, ipfs, jobs)
     amounts = {}
@@ -124,7 +124,7 @@ async def claimable(client: ChainClient, ipfs: IpfsClient, account: str, jobs: I
 
 
 async def _fetch_trees(
-    client: ChainClient, ipfs: IpfsClient, jobs: Iterable[int]
+    client: ChainClient, ipfs: Blocks, jobs: Iterable[int]
 ) -> tuple[dict[int, RewardTree], tuple[int, ...]]:
     """Return the reward trees and the unreadable jobs, fetching concurrently because each fetch may time out."""
     trees = {}

@@ -19,9 +19,9 @@ from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards import InvalidRewardsError, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import RefusedInputError
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.learning_curve import Curve
 
 
@@ -170,12 +170,12 @@ def explain_missing_result(history: EventStore, job_id: int, what: str) -> Itera
         ) from error
 
 
-def read(ipfs: IpfsClient, settled: RoundSettled | ResultProposed, timeout: float | None = None) -> SettlementDocument:
+def read(ipfs: Blocks, settled: RoundSettled | ResultProposed, timeout: float | None = None) -> SettlementDocument:
     """Download and verify the document behind the training result in the event `settled`. Blocking; see `fetch`."""
     return fetch(ipfs, settled.job_id, settled.result, timeout)
 
 
-def fetch(ipfs: IpfsClient, job_id: int, result: Result, timeout: float | None = None) -> SettlementDocument:
+def fetch(ipfs: Blocks, job_id: int, result: Result, timeout: float | None = None) -> SettlementDocument:
     """Download the document behind a training job's `result`, and check that its rewards match that result. Blocking.
 
     Raises:

@@ -18,7 +18,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.model import FlatModel, Model
 from hydra_node.compute.engine.state import InvalidStateError, TrainState, max_state_bytes
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
 from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.protocol.jobs.job_files import TrainingJob, swarm_id
@@ -127,7 +127,7 @@ def read_step(file: Path) -> SignedStep:
         return decode_canonical(opened.read(header_bytes), AccusedPart).step
 
 
-def publish_evidence(ipfs: IpfsClient, accused_part: AccusedPart, state: TrainState, tag: str) -> str:
+def publish_evidence(ipfs: Blocks, accused_part: AccusedPart, state: TrainState, tag: str) -> str:
     """Store the evidence that a training step is false in IPFS, and return its CID. Blocking.
 
     The file is pinned under the name `{tag}/evidence/{cid}`.
@@ -169,7 +169,7 @@ def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | 
     return client.training.accuse(job_id, role, cid).event(Accused)
 
 
-def judge(ipfs: IpfsClient, job: TrainingJob, model: FlatModel, case: AccusationContext) -> Judgment:
+def judge(ipfs: Blocks, job: TrainingJob, model: FlatModel, case: AccusationContext) -> Judgment:
     """Fetch an accusation's evidence, recompute the accused part of the step, and return who is guilty. Blocking.
 
     Every machine that has the file reaches the same judgment. Invalid evidence convicts nobody.

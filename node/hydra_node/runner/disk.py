@@ -110,7 +110,7 @@ def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
 
 def _has_contributors(store: BlockStore, content: Cid) -> bool:
     from hydra_node.datasets.sharded import open_dataset
-    from hydra_node.ipfs.kubo.store_client import StoreClient
+    from hydra_node.ipfs.blockstore.offline import StoreClient
 
     try:
         return bool(open_dataset(StoreClient(store), content).lineage.origins)

@@ -8,10 +8,10 @@ import contextlib
 from hydra_node.compute.engine.manifest import FROZEN_PREFIX
 from hydra_node.compute.inputs import MAX_PROGRAM_FILES
 from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore.offline import StoreClient
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import NotPinnedError, StorageError
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.store_client import StoreClient
 
 MIN_BYTES = 16 * 10**6
 """The size below which a job's frozen weights are not worth keeping, and do not replace those that are kept."""

@@ -24,7 +24,7 @@ from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Note, Progress
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.system.sandbox.device_names import own_device
 
@@ -81,7 +81,7 @@ def take_step(model: Model, samples: SampleSource, state: TrainState) -> float:
 
 
 def train_alone(
-    ipfs: IpfsClient,
+    ipfs: Blocks,
     spec: TrainingSpec,
     folder: Path,
     threads: int,

@@ -11,7 +11,7 @@ import logging
 import textwrap
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
-from typing import Any, BinaryIO, Self
+from typing import Any, Self
 
 import numpy as np
 import psutil
@@ -25,9 +25,10 @@ from hydra_node.compute.engine.state import TrainState, max_state_bytes
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.blocks import Blocks
+from hydra_node.ipfs.errors import StorageError
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.links import decode_links
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.runner.verification import CertifiedJob, ReplayTask, ReplayWorker
 from hydra_node.system.memory import MEMORY_SHARE
@@ -54,7 +55,7 @@ class SharedInputs:
     places: dict[bytes, tuple[int, slice]]
 
     @classmethod
-    def upload(cls, ipfs: IpfsClient, spec: TrainingSpec) -> Self:
+    def upload(cls, ipfs: Blocks, spec: TrainingSpec) -> Self:
         """Copy a job's program and dataset from the block store into Ray's object store. Blocking.
 
         `pin_inputs` must have bounded their size.
@@ -153,9 +154,11 @@ class ReplayActor:
         self._sandbox.close()
 
 
-class _SharedInputsClient(IpfsClient):
+_READ_ONLY = "a Ray worker can only read the inputs of its job"
+
+
+class _SharedInputsClient(Blocks):
     def __init__(self, inputs: SharedInputs) -> None:
-        super().__init__("Ray's object store")
         self._inputs = inputs
 
     def block(self, cid: Cid, *, timeout: float | None = None) -> bytes:
@@ -165,8 +168,14 @@ class _SharedInputsClient(IpfsClient):
         cid.verify(block)
         return block
 
-    def _stream(self, cid: Cid, file: BinaryIO, max_bytes: int, timer: object) -> bool:
-        return False  # so files are read block by block
+    def put_blocks(self, codec: Multicodec, blocks: dict[Cid, bytes]) -> None:
+        raise StorageError(_READ_ONLY)
+
+    def pin(self, cid: Cid, *, max_bytes: int = 0, timeout: float | None = None) -> None:
+        raise StorageError(_READ_ONLY)
+
+    def unpin(self, cid: Cid) -> None:
+        raise StorageError(_READ_ONLY)
 
 
 async def _result(actor: Any, call: Any) -> Any:
@@ -196,7 +205,7 @@ def _as_array(state: TrainState) -> NDArray[np.uint8]:
     return np.frombuffer(state.to_bytes(), np.uint8)
 
 
-def _blocks_under(ipfs: IpfsClient, roots: set[Cid]) -> Iterator[tuple[Cid, bytes]]:
+def _blocks_under(ipfs: Blocks, roots: set[Cid]) -> Iterator[tuple[Cid, bytes]]:
     seen = set(roots)
     waiting = list(roots)
     while waiting:

@@ -38,8 +38,8 @@ from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.sharded import CACHE_BYTES
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.ipfs.kubo.sandbox_pipe import BlockService
+from hydra_node.ipfs.blocks import Blocks
+from hydra_node.ipfs.sandbox_pipe import BlockService
 from hydra_node.runner import sandboxed
 from hydra_node.runner.budget import (
     BASE_BYTES,
@@ -142,7 +142,7 @@ class JobSandbox:
         self._starting = threading.Lock()
 
     def open(
-        self, ipfs: IpfsClient, spec: TrainingSpec, worker: WorkerOptions, cache: CacheGrant | None = None
+        self, ipfs: Blocks, spec: TrainingSpec, worker: WorkerOptions, cache: CacheGrant | None = None
     ) -> tuple[Model, SampleSource]:
         """Load a job into the sandbox, and return a model and samples that forward their calls to it.
 

@@ -28,7 +28,7 @@ from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.kubo.sandbox_pipe import PipedClient
+from hydra_node.ipfs.sandbox_pipe import PipedClient
 
 
 class JobSummary(NamedTuple):

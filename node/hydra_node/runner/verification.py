@@ -33,7 +33,7 @@ from hydra_node.compute.engine.state import InvalidStateError, TrainState, max_s
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.certified_head import CertifiedHead, certified_head_of
 from hydra_node.protocol.jobs.job_files import checkpoint_limit, load_spec, pin_inputs, swarm_id
@@ -135,10 +135,10 @@ class CertifiedJob:
     head: CertifiedHead
     wallets: Mapping[str, str]
     swarms: Mapping[int, bytes]
-    ipfs: IpfsClient
+    ipfs: Blocks
 
     @classmethod
-    def load(cls, client: ChainClient, ipfs: IpfsClient, job_id: int, sandbox: JobSandbox, threads: int = 1) -> Self:
+    def load(cls, client: ChainClient, ipfs: Blocks, job_id: int, sandbox: JobSandbox, threads: int = 1) -> Self:
         """Download a job's program and data, open them in `sandbox`, and read its certificates from the chain.
 
         Blocking.
@@ -155,7 +155,7 @@ class CertifiedJob:
     def of(
         cls,
         client: ChainClient,
-        ipfs: IpfsClient,
+        ipfs: Blocks,
         job_id: int,
         model: Model,
         samples: SampleSource,

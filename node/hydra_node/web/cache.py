@@ -12,7 +12,7 @@ from typing import Any
 from cachetools import LRUCache
 
 from hydra_node.errors import HydraError, RefusedInputError
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
 
 RETRY_DELAY = 15.0
 """The seconds before a failed fetch is tried again. A document that is malformed or too large is not retried."""
@@ -46,7 +46,7 @@ class DocumentCache:
     A lookup that misses starts a fetch in a background thread. The web pages poll, so a later request gets the value.
     """
 
-    def __init__(self, ipfs: IpfsClient, max_entries: int = MAX_ENTRIES) -> None:
+    def __init__(self, ipfs: Blocks, max_entries: int = MAX_ENTRIES) -> None:
         self._ipfs = ipfs
         self._workers = ThreadPoolExecutor(max_workers=WORKERS, thread_name_prefix="documents")
         self._lock = threading.Lock()

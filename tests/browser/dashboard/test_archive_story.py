@@ -17,11 +17,11 @@ from hydra_node import Client, Config
 from hydra_node.collection.folder import LOCK_FILE
 from hydra_node.datasets import audio, sharded
 from hydra_node.datasets.columns import with_role
+from hydra_node.ipfs.blockstore.offline import StoreClient
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.store_client import StoreClient
 from hydra_node.protocol.jobs.job_files import load_spec
-from hydra_node.roles.participant.datasets import run_with_peers
 from hydra_node.session.node import WalletNode
+from hydra_node.storage.datasets import run_with_peers
 from tests.integration.hosting.test_collections import wait_for
 from tests.support.collections import holds
 from tests.support.gateway import check_layout, phone_browser

@@ -9,9 +9,9 @@ import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from hydra_node import Client, Config
+from hydra_node.campaigns.contributing.submit import Submitter
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.p2p.host import Host
-from hydra_node.roles.contributor.submit import Submitter
 from tests.support.browser import (
     AXE,
     FLAGS,

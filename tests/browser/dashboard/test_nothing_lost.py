@@ -12,8 +12,8 @@ from hydra_node.collection import parts
 from hydra_node.collection.folder import Collection, Collections
 from hydra_node.collection.texts import ORGANIZER, TextState
 from hydra_node.datasets import audio
-from hydra_node.roles.sponsor.jobs.kept_models import RECORD_FILE, KeptModel, model_folder
-from hydra_node.roles.sponsor.jobs.records import save_record
+from hydra_node.jobs.kept_models import RECORD_FILE, KeptModel, model_folder
+from hydra_node.jobs.records import save_record
 from tests.support.annotations import eaf
 from tests.support.gateway import phone_browser
 from tests.support.ipfs.datasets import write_files

@@ -19,8 +19,8 @@ from playwright.sync_api import Route, expect
 from harness.organizer_page import SLOW_MS
 from harness.scripted_person import ScriptedPerson, encode_upload
 from hydra_node import Client, Config, HostedNetwork
-from hydra_node.roles.sponsor.jobs.kept_models import RECORD_FILE, KeptModel, model_folder
-from hydra_node.roles.sponsor.jobs.records import save_record
+from hydra_node.jobs.kept_models import RECORD_FILE, KeptModel, model_folder
+from hydra_node.jobs.records import save_record
 from tests.support.gateway import phone_browser
 from tests.support.organizer import Organizer, organizer_in
 from tests.support.recordings import speak

@@ -7,8 +7,8 @@ import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
+from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.dashboard.reviews import ReviewApi
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, accessibility_issues, require_browser
 from tests.support.dashboards import KEY, chainless_dashboard
 from tests.support.ipfs.datasets import picture, write_files

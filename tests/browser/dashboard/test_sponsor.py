@@ -14,9 +14,9 @@ from harness.planning import plan_request
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.compute.spec import TrainingSpec
+from hydra_node.jobs import records
 from hydra_node.models.options import TrainingOptions
 from hydra_node.p2p.host import Host
-from hydra_node.roles.sponsor.jobs import records
 from tests.browser.dashboard.test_dashboard import TIMEOUT_MS
 from tests.support.browser import (
     AXE,

@@ -10,6 +10,8 @@ from playwright.sync_api import Request, expect
 
 from harness.lots import to_items
 from harness.phone_page import new_phone, open_page, shows
+from hydra_node.campaigns.invitation_links import invitation_key, new_invitation_link
+from hydra_node.campaigns.invitations import invite
 from hydra_node.chain.bindings.events import Committed
 from hydra_node.datasets.items import pack
 from hydra_node.datasets.readers import ReadOptions
@@ -20,8 +22,6 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from hydra_node.protocol.campaigns.wanted_groups import parse_wants
-from hydra_node.roles.participant.invitation_links import invitation_key, new_invitation_link
-from hydra_node.roles.sponsor.campaigns.invitations import invite
 from tests.support.browser import Background
 from tests.support.chain.committee import form_committee
 from tests.support.gateway import check_layout, phone_browser, running_gateway

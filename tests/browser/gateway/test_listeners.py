@@ -16,7 +16,7 @@ from hydra_node.datasets.campaign_manifest import RowCheck
 from hydra_node.datasets.sharded import CampaignDataset, open_dataset
 from hydra_node.events import DashboardStarted, Event, Notice, Topic
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.roles.participant.datasets import run_with_peers
+from hydra_node.storage.datasets import run_with_peers
 from tests.support.browser import SCREENSHOTS
 from tests.support.commands import PASSWORD
 from tests.support.gateway import check_layout, phone_browser

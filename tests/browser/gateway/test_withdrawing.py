@@ -8,9 +8,9 @@ import pytest
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from harness.phone_page import shows
+from hydra_node.campaigns.free_speech import PICTURES
 from hydra_node.collection.folder import MAX_UNDOS, Collection
 from hydra_node.datasets import items
-from hydra_node.roles.sponsor.campaigns.free_speech import PICTURES
 from tests.support.gateway import check_layout, phone_browser
 from tests.support.recordings import tone
 from tests.support.small_host import SmallHost

@@ -22,6 +22,10 @@ from hydra_node.collection.entries import Assessed, ItemFindings
 from hydra_node.collection.files import DamagedFileError, to_row
 from hydra_node.collection.folder import SET_ASIDE_SECONDS
 from hydra_node.collection.record import NAMES
+from hydra_node.collection.review import indexing, votes
+from hydra_node.collection.review.delivery import Delivery, submission_number
+from hydra_node.collection.review.ledger import ItemVerdict, ReviewLedger
+from hydra_node.collection.review.submissions import Review
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people.store import PeopleStore
 from hydra_node.hosting import upkeep
@@ -29,10 +33,6 @@ from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.recovery.backups import discard_unpacked, restore_backup, write_backup
 from hydra_node.hosting.recovery.chain_record import ChainRecord
 from hydra_node.p2p.identity import Identity
-from hydra_node.roles.sponsor.campaigns.review import indexing, votes
-from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
-from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewLedger
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.system import database
 from tests.support.collections import SPEECH, create, give_all, holds, recording, want
 

@@ -32,7 +32,7 @@ EIGHT_HOURS = 8 * 3600
 IN_USE = "this wallet already runs a node on another machine"
 # An hour passes in ten seconds for everything that a trainer could give a job up for.
 IMPATIENT = """
-from hydra_node.roles.trainer import agent
+from hydra_node.trainer import agent
 from hydra_node.session import peer_key
 agent.STALL_SECONDS = 10
 peer_key.WATCH_SECONDS = 5

@@ -7,8 +7,8 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.actions import open_job
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs import registration
-from hydra_node.roles.trainer.seat_search import SeatSearch
-from hydra_node.roles.trainer.selection import open_jobs
+from hydra_node.trainer.seat_search import SeatSearch
+from hydra_node.trainer.selection import open_jobs
 from tests.support.chain.committee import JOB, form_committee
 from tests.support.chain.network import Network
 

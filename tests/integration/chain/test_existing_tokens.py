@@ -22,12 +22,12 @@ from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import LocalChain
 from hydra_node.errors import InvalidOptionError
+from hydra_node.funds.account import require_tokens
 from hydra_node.gateway.pay.ledger import BrowserLedger, GradientWork, WageTerms, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
+from hydra_node.jobs.planning.price import parse_reward, quote
+from hydra_node.jobs.request import PaymentOptions
 from hydra_node.protocol.terms import InvalidTermsError, Offer, check_campaign, default_bond
-from hydra_node.roles.participant.account import require_tokens
-from hydra_node.roles.sponsor.jobs.planning.price import parse_reward, quote
-from hydra_node.roles.sponsor.jobs.request import PaymentOptions
 from hydra_validator.committee.policy import ValidatorPolicy
 from tests.support.chain.committee import skip_time
 from tests.support.chain.stablecoin import USDC, deploy_stablecoin, set_blocked

@@ -17,16 +17,16 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import ETHER
 from hydra_node.chain.contracts.deploy import check_parameters, deploy
 from hydra_node.chain.contracts.plan import Parameters
+from hydra_node.chain.embedded import jsonrpc
+from hydra_node.chain.embedded.api import EthApi
+from hydra_node.chain.embedded.evm import EvmChain
+from hydra_node.chain.embedded.producer import EagerProducer
+from hydra_node.chain.embedded.store import ChainDatabase
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx import state_prices
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall, FeeCapError
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.devnet import jsonrpc
-from hydra_node.devnet.embedded.api import EthApi
-from hydra_node.devnet.embedded.evm import EvmChain
-from hydra_node.devnet.embedded.producer import EagerProducer
-from hydra_node.devnet.embedded.store import ChainDatabase
 
 OWNER = Wallet.from_key(bytes([1]) * 32)
 BYTE_GAS = 1530

@@ -13,12 +13,12 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.devnet import network_file
+from hydra_node.machine.diagnostics import check_chain
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.protocol.jobs import peer_discovery
 from hydra_node.protocol.jobs.registration import stake_up_to
-from hydra_node.roles.participant.diagnostics import check_chain
 from tests.support.commands import PASSWORD, Command, run_in
 from tests.support.sessions import node_in
 

@@ -3,11 +3,11 @@
 import asyncio
 from pathlib import Path
 
+from hydra_node.machine.diagnostics import check_network
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.peerstore import read_addresses
-from hydra_node.roles.participant.diagnostics import check_network
 from tests.support.p2p.peers import request_dial_back
 from tests.support.sessions import node_in
 

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from hydra_node import Client, Config
+from hydra_node.campaigns.contributing.submit import commitment_of
 from hydra_node.chain.abi import artifacts
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts import actions, lifecycle
@@ -18,7 +19,6 @@ from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import peer_discovery
-from hydra_node.roles.contributor.submit import commitment_of
 from hydra_node.system import release
 from tests.support.chain.committee import CAMPAIGN, JOB, decide, form_committee, skip_time, stranger_lot
 from tests.support.computers import PASSWORD, Computer, Computers

@@ -16,9 +16,9 @@ from examples.demo.cluster import with_keys
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Kind
+from hydra_node.escrow.status import escrow_fields
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.roles.participant.status import escrow_fields
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee, skip_time
 from tests.support.chain.crashing_sender import CRASH_POINTS, CrashingOutbox
 from tests.support.commands import PASSWORD, Command, client_of, save, stored_digits

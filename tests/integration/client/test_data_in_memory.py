@@ -9,11 +9,11 @@ import torch
 from sklearn.datasets import load_iris
 
 from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, TrainingOptions
+from hydra_node.campaigns import data_sources
 from hydra_node.chain.amounts import ETHER
-from hydra_node.roles.participant.datasets import open_source
-from hydra_node.roles.sponsor.campaigns import data_sources
-from hydra_node.roles.sponsor.jobs.create import job_key
-from hydra_node.roles.sponsor.jobs.inputs import resolve_inputs
+from hydra_node.jobs.create import job_key
+from hydra_node.jobs.inputs import resolve_inputs
+from hydra_node.storage.datasets import open_source
 
 pytestmark = pytest.mark.slow
 TRAINING = TrainingOptions(steps=3)

@@ -8,11 +8,11 @@ from hydra_node import Client, Config, HydraError, JobRequest
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.lineage import DataTerms, Lineage, RowOrigin
+from hydra_node.ipfs.blockstore.offline import StoreClient
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.store_client import StoreClient
-from hydra_node.roles.participant.datasets import earlier_store_of
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
+from hydra_node.storage.datasets import earlier_store_of
 
 
 def test_a_dataset_from_before_joining_is_pulled_but_not_served(tmp_path: Path, monkeypatch) -> None:

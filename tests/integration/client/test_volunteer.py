@@ -17,7 +17,7 @@ from examples.demo.cluster import with_keys
 from hydra_node import Activity, Client, Config, HydraError, events
 from hydra_node.daemon import background
 from hydra_node.hosting.members import MEMBER_CREDITS
-from hydra_node.roles.participant import diagnostics
+from hydra_node.machine import diagnostics
 from hydra_node.session import config
 from hydra_node.session.node import WalletNode
 from hydra_node.session.registry import Rank, processes

@@ -27,7 +27,7 @@ from hydra_node.compute.exact.gpu import cards, checks, planner, products, sourc
 from hydra_node.compute.exact.gpu.compiler import compiler_for
 from hydra_node.compute.exact.gpu.renderer import render
 from hydra_node.compute.exact.weights import encodings_of
-from hydra_node.roles.participant import diagnostics
+from hydra_node.machine import diagnostics
 from scripts import gpu_sweep
 from tests.support.exact import architectures, opencl
 from tests.support.exact.gpu_graphs import adapted_layers, product_graph

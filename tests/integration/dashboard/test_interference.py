@@ -16,6 +16,7 @@ import pytest
 from hydra_node.chain.bindings.events import Revoked
 from hydra_node.collection.entries import Terms
 from hydra_node.collection.folder import Collections
+from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.dashboard import upkeep, worker
 from hydra_node.dashboard.actions import (
     DRAFT,
@@ -36,7 +37,6 @@ from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice, Topic
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from hydra_node.system import filesystem, supervisor
 from hydra_node.web import server
 from tests.integration.dashboard.test_tasks import install_model, wait_for_end
@@ -173,7 +173,7 @@ async def test_cancel_leaves_no_collection_open_whenever_it_comes(
 
     monkeypatch.setattr(worker, "Client", client)
     monkeypatch.setattr(upkeep, "Client", MagicMock())
-    monkeypatch.setattr("hydra_node.roles.sponsor.escrow.cancel", lambda _session, number: canceled.append(number))
+    monkeypatch.setattr("hydra_node.jobs.canceling.cancel", lambda _session, number: canceled.append(number))
     monkeypatch.setattr("hydra_node.dashboard.actions.CampaignRequest", MagicMock())
     runner.start(CreateCampaign(license="CC0-1.0", consent="Yes"))
     worker.run(task)

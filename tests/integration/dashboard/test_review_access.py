@@ -7,9 +7,9 @@ import pytest
 
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.client.client import Client
+from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.review.submissions import Review
 from hydra_node.dashboard.reviews import ReviewApi
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.session.config import Config
 from tests.support.dashboards import WITH_KEY, chainless_dashboard
 from tests.support.reviews import deliver, write_rows

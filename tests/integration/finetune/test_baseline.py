@@ -39,15 +39,15 @@ def test_the_baseline_matches_the_job(tmp_path: Path, kind: str) -> None:
     transformers.AutoModelForCausalLM.from_config(config).save_pretrained(base)
     file.write_text("\n".join(map(json.dumps, ROWS[kind])))
     options = TrainingOptions(lora=2, steps=1, batch=2, max_length=64, validation_split=0.1)
-    with offline_ipfs(tmp_path) as ipfs:
-        source = importing.create(ipfs, str(file), ReadOptions(), license_name="none", report=print)
-        spec = store_program(ipfs, draft_model(ipfs, str(base), source, options, print), options)
-        data = read_job(ipfs, spec, Outcome(1, [], {}), initial)
-        _, held_out = open_samples(ipfs, open_program(ipfs, spec)).split(spec)
-        plain = PlainModel(initial, data)
-        for row, sample in zip(data.held_out, held_out.batches(1), strict=True):
-            ids, labels = sample.tensors["input"][0].tolist(), sample.tensors["label"][0].tolist()
-            assert plain._language_example(*row) == {"input_ids": ids, "labels": labels[: len(ids)]}
-            assert set(labels[len(ids) :]) <= {IGNORE_INDEX}  # the padding that makes room for many targets
+    ipfs = offline_ipfs(tmp_path)
+    source = importing.create(ipfs, str(file), ReadOptions(), license_name="none", report=print)
+    spec = store_program(ipfs, draft_model(ipfs, str(base), source, options, print), options)
+    data = read_job(ipfs, spec, Outcome(1, [], {}), initial)
+    _, held_out = open_samples(ipfs, open_program(ipfs, spec)).split(spec)
+    plain = PlainModel(initial, data)
+    for row, sample in zip(data.held_out, held_out.batches(1), strict=True):
+        ids, labels = sample.tensors["input"][0].tolist(), sample.tensors["label"][0].tolist()
+        assert plain._language_example(*row) == {"input_ids": ids, "labels": labels[: len(ids)]}
+        assert set(labels[len(ids) :]) <= {IGNORE_INDEX}  # the padding that makes room for many targets
     plain.train(print)
     assert sum(each.numel() for each in plain.model.parameters() if each.requires_grad) == spec.parameters

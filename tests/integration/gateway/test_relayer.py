@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 from eth_account import Account
 
+from hydra_node.campaigns.contributing.admission import revoke_authorization
+from hydra_node.campaigns.create import MIN_DEFAULT_ITEMS
+from hydra_node.campaigns.invitations import invite
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.contracts import actions, lifecycle
@@ -17,6 +20,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.tx import sender
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.escrow.documents import fetch_policy
 from hydra_node.gateway.data.budget import BudgetedRelayer, ResourceAmounts, UnsignedUpload
 from hydra_node.gateway.data.relayer import DAY_SECONDS
 from hydra_node.gateway.data.uploads import RelayRefusedError
@@ -25,10 +29,6 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.capacity import LEAST_ROOM
 from hydra_node.protocol.campaigns.policy import FEE_ITEMS
-from hydra_node.roles.contributor.admission import revoke_authorization
-from hydra_node.roles.participant.documents import fetch_policy
-from hydra_node.roles.sponsor.campaigns.create import MIN_DEFAULT_ITEMS
-from hydra_node.roles.sponsor.campaigns.invitations import invite
 from tests.support.browser import sponsored
 from tests.support.chain.committee import form_committee, skip_time
 from tests.support.items import raw_item

@@ -9,7 +9,7 @@ import pytest
 
 from hydra_node import JobRequest, PaymentOptions, TrainingOptions
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.roles.sponsor.jobs.planning.price import quote
+from hydra_node.jobs.planning.price import quote
 from tests.support.hosting import Hosted, hosted
 from tests.support.training.digits import digits_spec
 

@@ -7,7 +7,7 @@ from hydra_node.daemon import background
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.campaigns.documents import download_policy, policy_source
-from hydra_node.roles.participant.datasets import run_with_peers
+from hydra_node.storage.datasets import run_with_peers
 from tests.integration.hosting.test_collections import WORDS, wait_for
 from tests.support.hosting import hosted
 

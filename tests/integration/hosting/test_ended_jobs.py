@@ -9,12 +9,12 @@ from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions
 from hydra_node.datasets import audio
 from hydra_node.hosting.upkeep import block_stores
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.jobs.kept_models import list_kept_models, model_folder
+from hydra_node.jobs.kept_texts import load_texts
 from hydra_node.models.speech.ngrams import arpa_lines
 from hydra_node.protocol.jobs.job_files import load_spec
-from hydra_node.roles.participant.datasets import run_with_peers
-from hydra_node.roles.participant.stored_datasets import is_complete
-from hydra_node.roles.sponsor.jobs.kept_models import list_kept_models, model_folder
-from hydra_node.roles.sponsor.jobs.kept_texts import load_texts
+from hydra_node.storage.datasets import run_with_peers
+from hydra_node.storage.erasure import is_complete
 from tests.integration.hosting.test_collections import group, sentences, wait_for  # noqa: F401  fixtures
 from tests.support.recordings import speak
 from tests.support.training.pretrained import save_model

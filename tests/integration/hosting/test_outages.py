@@ -48,7 +48,7 @@ asyncio.run(stay())
 """
 WAIT_BEFORE_THE_REVEAL = """
 import pathlib, time
-from hydra_node.roles.contributor import submit
+from hydra_node.campaigns.contributing import submit
 reveal = submit.CommitmentOpening.reveal
 def late(*arguments):
     while not pathlib.Path({file!r}).exists():

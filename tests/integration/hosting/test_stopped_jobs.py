@@ -12,10 +12,10 @@ from hydra_node.collection import folder as collection_folder
 from hydra_node.hosting.ended_jobs.stopping import BATCH_SECONDS
 from hydra_node.hosting.upkeep import block_stores
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.roles.participant.stored_datasets import is_complete, stored_lineage
-from hydra_node.roles.sponsor.jobs.kept_models import load_kept_model
-from hydra_node.roles.sponsor.jobs.stopped import StopState, last_model_folder, load_stopped_job
+from hydra_node.jobs.kept_models import load_kept_model
+from hydra_node.jobs.stopped import StopState, last_model_folder, load_stopped_job
 from hydra_node.session.node import WalletNode
+from hydra_node.storage.erasure import is_complete, stored_lineage
 from hydra_node.system import supervisor
 from tests.integration.hosting.test_collections import group, sentences
 from tests.support.training.pretrained import save_model

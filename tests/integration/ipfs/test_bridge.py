@@ -13,9 +13,11 @@ import pyarrow.parquet as pq
 import pytest
 
 from hydra_node import Client, Config, HydraError
+from hydra_node.campaigns import data_sources
 from hydra_node.chain.rpc.hosted_url import HostAccess
 from hydra_node.datasets.importing import ipfs_path
 from hydra_node.datasets.readers.parsing.sniffing import guess_suffix
+from hydra_node.ipfs.blockstore.offline import StoreClient
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import (
     ContentNotFoundError,
@@ -28,9 +30,7 @@ from hydra_node.ipfs.errors import (
 from hydra_node.ipfs.ipld import directories, unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import check_api_address
-from hydra_node.ipfs.kubo.store_client import StoreClient
 from hydra_node.p2p.host import Host
-from hydra_node.roles.sponsor.campaigns import data_sources
 from hydra_node.session.node import WalletNode
 from hydra_node.session.own_host import HOST_FOLDER
 from tests.support.ipfs.server import serving

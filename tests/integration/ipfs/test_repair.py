@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.campaigns.contributing.submit import repair_content
 from hydra_node.ipfs.errors import CorruptBlockError
 from hydra_node.p2p.host import Host
-from hydra_node.roles.contributor.submit import repair_content
 
 DATA = bytes(range(256)) * 40
 

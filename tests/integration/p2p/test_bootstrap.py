@@ -8,13 +8,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from hydra_node.machine.diagnostics import check_bootstrap_peer
 from hydra_node.p2p import tasks
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport import probe
-from hydra_node.roles.participant.diagnostics import check_bootstrap_peer
 from tests.support.p2p.peers import TIMEOUT, address_of, peer
 
 

@@ -10,11 +10,11 @@ import pytest
 
 from harness.homes import Home, Homes, Public
 from harness.networks import ip
+from hydra_node.machine.diagnostics import check_network
 from hydra_node.p2p.errors import RemoteError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.nat import port_mapping, reachability
 from hydra_node.p2p.nat.upgrade import PUNCH_PROTOCOL, REVERSE_PROTOCOL
-from hydra_node.roles.participant.diagnostics import check_network
 from tests.support.p2p.sites import Site, internet
 
 pytestmark = pytest.mark.slow

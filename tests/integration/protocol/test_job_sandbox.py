@@ -23,9 +23,9 @@ from hydra_node.gateway.pay import tracing
 from hydra_node.gateway.protocol import result_digest
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.trainer.selection import JOB_FAULTS
 from hydra_node.runner.sandbox import JobSandbox, RunawayJobError
 from hydra_node.system.sandbox.process import SandboxFailedError
+from hydra_node.trainer.selection import JOB_FAULTS
 from tests.support import sandbox as hostile
 from tests.support.ipfs.server import serving
 from tests.support.training.in_process_swarm import one_step

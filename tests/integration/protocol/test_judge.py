@@ -11,6 +11,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from hydra_node.campaigns.contributing.admission import commit_authorization
+from hydra_node.campaigns.contributing.submit import commitment_of
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import Committed, RoundOpened
 from hydra_node.chain.contracts import actions, lifecycle
@@ -26,8 +28,6 @@ from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.campaigns.arrival_checks import CheckedSubmission, fetch_checks, serve_checks
 from hydra_node.protocol.claims import reward_tree, settle_bonds
 from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
-from hydra_node.roles.contributor.admission import commit_authorization
-from hydra_node.roles.contributor.submit import commitment_of
 from hydra_validator.campaign.arrival_checks import CheckLog
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Opinion, ProposedResult, Services, UnsuitableJobError, VoteInputs

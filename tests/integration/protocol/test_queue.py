@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.campaigns.contributing.submit import CommitmentOpening, new_opening
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.events import Committed
@@ -16,7 +17,6 @@ from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.protocol.campaigns.budget_queue import expire_overdue, free_items, free_unchecked_items, is_queued
 from hydra_node.protocol.campaigns.invitations import invitations
-from hydra_node.roles.contributor.submit import CommitmentOpening, new_opening
 from hydra_validator.campaign.payloads import reveals_of
 from hydra_validator.scoring.pay import Claim, divide_budget
 from hydra_validator.scoring.rule import BUCKETS, ORDINARY

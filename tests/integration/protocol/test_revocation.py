@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.campaigns.contributing.submit import Submitter, forget_submission
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
-from hydra_node.roles.contributor.submit import Submitter, forget_submission
 from tests.support.chain.committee import form_committee
 from tests.support.validator.campaigns import open_campaign
 from tests.support.validator.validators import World, eventually, running_world

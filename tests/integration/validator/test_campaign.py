@@ -9,10 +9,10 @@ import pytest
 
 from hydra_node.chain.bindings.events import BallotRevealed, FeePaid
 from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.escrow.documents import fetch_policy
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import claim_job, final_result
-from hydra_node.roles.participant.documents import fetch_policy
 from hydra_validator.campaign.sandboxed import load_reference
 from hydra_validator.committee.judge import Opinion, Services
 from hydra_validator.scoring.report import verify as verify_report

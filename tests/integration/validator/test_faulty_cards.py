@@ -2,7 +2,7 @@
 
 import pytest
 
-from hydra_node.roles.trainer import session
+from hydra_node.trainer import session
 from tests.support.exact import fake_cards
 from tests.support.exact.fake_cards import FakeCard
 from tests.support.validator.audited_job import RATE, Seat, audited_job

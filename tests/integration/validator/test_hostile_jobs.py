@@ -10,6 +10,7 @@ import numpy as np
 import psutil
 import pytest
 
+from hydra_node.campaigns.contributing.submit import prepare_items
 from hydra_node.chain.bindings.events import Accepted, Declined, RoundOpened, Slashed
 from hydra_node.chain.bindings.structs import JobTerms
 from hydra_node.chain.contracts import actions, lifecycle
@@ -19,7 +20,6 @@ from hydra_node.datasets.items import pack
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
-from hydra_node.roles.contributor.submit import prepare_items
 from hydra_node.system.sandbox.process import SandboxFailedError
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Opinion, ProposedResult, Services, VoteInputs

@@ -10,10 +10,10 @@ import pytest
 import requests
 
 from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, run_dashboard
+from hydra_node.campaigns.contributing.submit import Submitter
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.events import DashboardStarted, Event
 from hydra_node.p2p.host import Host
-from hydra_node.roles.contributor.submit import Submitter
 from hydra_node.session.node import WalletNode
 from tests.support.reviews import HATEFUL, save_moderator, write_rows
 from tests.support.submissions import prepare

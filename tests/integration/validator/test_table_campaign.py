@@ -10,13 +10,13 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 
+from hydra_node.campaigns.contributing.submit import Submitter
 from hydra_node.chain.bindings.events import CampaignOpened
 from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.escrow.documents import fetch_policy
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.claims import latest_evidence
-from hydra_node.roles.contributor.submit import Submitter
-from hydra_node.roles.participant.documents import fetch_policy
 from tests.support.commands import run_in
 from tests.support.submissions import prepare
 from tests.support.validator.validators import HYDRA, PASSWORD, World, eventually, quiet, running_world

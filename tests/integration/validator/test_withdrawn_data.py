@@ -10,8 +10,8 @@ import pytest
 from hydra_node import CampaignRequest, Client, Config, JobRequest, Submission, TrainingOptions
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import download_policy, policy_source
-from hydra_node.roles.participant.datasets import run_with_peers
 from hydra_node.session.node import WalletNode
+from hydra_node.storage.datasets import run_with_peers
 from tests.support.reviews import write_rows
 from tests.support.validator.validators import World, running_world
 
@@ -108,5 +108,5 @@ async def test_later_jobs_and_exports_lack_withdrawn_rows(world: World, monkeypa
             await asyncio.to_thread(campaign.wait)
         # The later job and campaign only need to be open, so nobody waits for a committee.
         validator.kill()
-        monkeypatch.setattr("hydra_node.roles.sponsor.escrow.validator_stake", lambda _: 0)
+        monkeypatch.setattr("hydra_node.escrow.sponsoring.validator_stake", lambda _: 0)
         await asyncio.to_thread(use_and_withdraw, config_of("sponsor"), regretted, world.folder)

@@ -1,4 +1,4 @@
-"""A trainer: a real `Member` for each launch, under the rules of `hydra_node.roles.trainer.session`."""
+"""A trainer: a real `Member` for each launch, under the rules of `hydra_node.trainer.session`."""
 
 import math
 from collections import defaultdict

@@ -85,7 +85,7 @@ def build(_device: str) -> None:
 
 
 def doctor(device: str) -> None:
-    from hydra_node.roles.participant import diagnostics
+    from hydra_node.machine import diagnostics
 
     print("arithmetic:", diagnostics.check_arithmetic())
     print("sandbox:", diagnostics.check_sandbox())

@@ -4,9 +4,9 @@ from pathlib import Path
 
 from hydra_node.evaluation.results import Outcome
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.jobs.candidates import open_candidates
-from hydra_node.roles.sponsor.jobs.export import write_folder
-from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
+from hydra_node.jobs.candidates import open_candidates
+from hydra_node.jobs.export import write_folder
+from hydra_node.jobs.trained_model import TrainedModel
 
 
 def export_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path, outcome: Outcome | None = None) -> None:

@@ -22,10 +22,10 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Event
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import certification_timing
-from hydra_node.roles.trainer import agent, session
-from hydra_node.roles.trainer.agent import Trainer
-from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.roles.trainer.selection import JobFinder
+from hydra_node.trainer import agent, session
+from hydra_node.trainer.agent import Trainer
+from hydra_node.trainer.options import TrainerOptions
+from hydra_node.trainer.selection import JobFinder
 
 
 def report(event: Event) -> None:

@@ -18,8 +18,8 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import parse
 from hydra_node.p2p.host import Host
-from hydra_node.roles.trainer.session import step_metrics
 from hydra_node.runner.journal import Journal
+from hydra_node.trainer.session import step_metrics
 from tests.support.training.digits import digits_samples
 from tests.support.training.positions import trained_positions
 

@@ -6,7 +6,7 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.inputs import open_program
 from hydra_node.evaluation.checkpoint_scoring import CheckpointScorer
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, read_trained
+from hydra_node.jobs.trained_model import TrainedModel, read_trained
 
 
 def measured(ipfs: IpfsClient, trained: TrainedModel) -> TrainedModel:

@@ -34,9 +34,9 @@ from hydra_node.protocol.jobs.certified_head import CertifiedHead, certified_hea
 from hydra_node.protocol.jobs.job_files import TrainingJob
 from hydra_node.protocol.jobs.peer_discovery import discover_peers
 from hydra_node.protocol.jobs.segments import SignedStep
-from hydra_node.roles.trainer.agent import BannedError, train
-from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.runner import accusations
+from hydra_node.trainer.agent import BannedError, train
+from hydra_node.trainer.options import TrainerOptions
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Services
 from hydra_validator.validator import Validator
@@ -246,7 +246,7 @@ async def audited_job(
     async with contextlib.AsyncExitStack() as stack:
         clock = certification_timing.DEVNET_TIMING._replace(min_stall_seconds=stall_seconds)
         stack.enter_context(mock.patch.object(certification_timing, "DEVNET_TIMING", clock))
-        stack.enter_context(mock.patch("hydra_node.roles.trainer.session.Collective", cheating_collective))
+        stack.enter_context(mock.patch("hydra_node.trainer.session.Collective", cheating_collective))
         host = await stack.enter_async_context(Host.start(world.folder / "host"))
         for name, seat in seats.items():
             await asyncio.to_thread(actions.stake, world.client(name), Role.VALIDATOR, seat.tickets * TICKET)

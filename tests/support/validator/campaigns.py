@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from hydra_node.campaigns.contributing.submit import PreparedSubmission, RevealArgs, Submitter, commitment_of
 from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.bindings.structs import Lot
 from hydra_node.chain.contracts import actions
@@ -15,7 +16,6 @@ from hydra_node.datasets.items import pack
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.roles.contributor.submit import PreparedSubmission, RevealArgs, Submitter, commitment_of
 from tests.support.chain.committee import stranger_lot
 from tests.support.submissions import prepare, read_items
 from tests.support.validator.digits_campaign import VIEW

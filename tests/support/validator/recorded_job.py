@@ -41,7 +41,7 @@ CHAIN_ID, REGISTRY = 1337, "0x" + "11" * 20
 class RecordedJob:
     """The job `program()`, as seen by a validator whose `resources` has all files in `ipfs`, and no peers."""
 
-    def __init__(self, folder: Path, ipfs: IpfsClient, store: BlockStore, api: str) -> None:
+    def __init__(self, folder: Path, ipfs: IpfsClient, store: BlockStore) -> None:
         self.ipfs = ipfs
         self.history = FakeHistory()
         self.client = MagicMock(history=self.history)
@@ -52,7 +52,7 @@ class RecordedJob:
         services = MagicMock(scheduler=SandboxScheduler(), device="cpu")
         services.watch.configure_mock(client=self.client, find=self.history.find, now=0)
         services.watch.seed_after = AsyncMock(side_effect=lambda event: event.block_hash)
-        services.host.configure_mock(ipfs=ipfs, directory=folder, store=store, api=api, fetch=AsyncMock())
+        services.host.configure_mock(ipfs=ipfs, directory=folder, store=store, fetch=AsyncMock())
         published = publish(ipfs, program(dataset=_write_samples(ipfs)))
         self.job = TrainingJob(
             JOB_ID, spec_of(published), published, TrainingTerms(RATE, 1000, 8, 2, seats=64), DATA, DATA.first(0)
@@ -148,7 +148,7 @@ def recorded_job(folder: Path) -> Iterator[RecordedJob]:
     """Yield a job that ANN, BEN and EVE have joined."""
     store = BlockStore(folder / "store")
     with serving(store) as server, IpfsClient(server.api) as ipfs:
-        job = RecordedJob(folder, ipfs, store, server.api)
+        job = RecordedJob(folder, ipfs, store)
         for key in MEMBERS:
             job.join(key)
         with contextlib.closing(job.resources):

@@ -5,8 +5,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from hydra_node.campaigns import create, follow
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.escrow import sponsoring
 from hydra_node.events import (
     Listener,
 )
@@ -14,8 +16,6 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, PinnedModel
 from hydra_node.protocol.terms import Offer
-from hydra_node.roles.sponsor import escrow
-from hydra_node.roles.sponsor.campaigns import create, follow
 from hydra_node.session.config import Config
 
 
@@ -37,7 +37,7 @@ class Sponsor:
         )
 
     async def wait_for_committee(self, number: int) -> None:
-        await escrow.wait_for_replication(self.client, number, self.report)
+        await sponsoring.wait_for_replication(self.client, number, self.report)
 
     async def build_dataset(self, number: int, config: Config) -> Cid:
         return await follow.build_dataset(self.client, self.host, number, config, self.report)

@@ -5,10 +5,10 @@ from pathlib import Path
 import numpy as np
 from PIL import Image
 
+from hydra_node.campaigns.reference import locate_models, read_located
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
-from hydra_node.roles.sponsor.campaigns.reference import locate_models, read_located
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
 from tests.support.items import array_view, make_item, text_view
 from tests.support.training.pretrained import save_model

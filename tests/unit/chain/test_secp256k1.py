@@ -44,7 +44,7 @@ def test_keys_and_signatures_are_those_of_eth_keys(seed):
 
 
 def test_the_embedded_chain_has_it_whatever_was_imported_before():
-    code = "import hydra_node.devnet.embedded.evm, eth_keys; print(type(eth_keys.keys.backend).__module__)"
+    code = "import hydra_node.chain.embedded.evm, eth_keys; print(type(eth_keys.keys.backend).__module__)"
     assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == Backend.__module__
 
 

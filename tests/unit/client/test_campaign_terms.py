@@ -4,6 +4,8 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from hydra_node.campaigns.create import needs_invitations, quote_campaign, seconds_until_pay
+from hydra_node.campaigns.request import CampaignRequest
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.chain.finality import HOSTED_CHAIN
@@ -13,8 +15,6 @@ from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.policy import FEE_ITEMS, TABLE_FEE_ITEMS
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.terms import default_bond
-from hydra_node.roles.sponsor.campaigns.create import needs_invitations, quote_campaign, seconds_until_pay
-from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from tests.support.chain.profiles import limits_of
 from tests.support.items import array_view, text_view
 

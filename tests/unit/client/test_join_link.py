@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.deployment import Deployment, Origin
-from hydra_node.roles.participant.join_link import PREFIX, InvalidLinkError, InvitationLink, JoinLink, parse_link
+from hydra_node.networks.join_link import PREFIX, InvalidLinkError, InvitationLink, JoinLink, parse_link
 from hydra_node.system.release import OtherReleaseError
 
 PEER = "/ip4/203.0.113.7/tcp/4001/p2p/12D3KooWMoKXJoSKsJkdcU5FhkfXdvK1QdvswF2QW91B7foR8FJY"

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from hydra_node.campaigns import editing
 from hydra_node.collection import copies
 from hydra_node.collection.entries import (
     Assessed,
@@ -20,15 +21,14 @@ from hydra_node.collection.entries import (
     Voted,
 )
 from hydra_node.collection.folder import MAX_UNDOS, SET_ASIDE_SECONDS, CollectionClosedError, Collections
+from hydra_node.collection.review import indexing
+from hydra_node.collection.review.delivery import Delivery
+from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.review.submissions import Review
 from hydra_node.datasets.campaign_manifest import Correction
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people.room import count_given
-from hydra_node.roles.sponsor.campaigns import editing
-from hydra_node.roles.sponsor.campaigns.review import indexing
-from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from tests.support.collections import contents, create, give, give_all, holds, offer, recording, want
 
 

@@ -18,9 +18,9 @@ from hydra_node.daemon import card_watch, governor, owner_load
 from hydra_node.daemon.activity import Activity, TrainerState
 from hydra_node.daemon.card_watch import CardDecision, CardWatch, decide
 from hydra_node.events import Notice, Topic
-from hydra_node.roles.participant import graphics_cards
-from hydra_node.roles.participant.card_load import CardMeter, CardUser, owner_share
-from hydra_node.roles.participant.graphics_cards import CardReport
+from hydra_node.machine import graphics_cards
+from hydra_node.machine.card_load import CardMeter, CardUser, owner_share
+from hydra_node.machine.graphics_cards import CardReport
 from hydra_node.session.config import LimitSource
 from hydra_node.session.limits import Limits
 from hydra_node.session.registry import Rank, register

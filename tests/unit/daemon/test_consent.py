@@ -7,7 +7,7 @@ import pytest
 
 from hydra_node import Client, Config, HydraError
 from hydra_node.events import Event
-from hydra_node.roles.participant import membership
+from hydra_node.networks import membership
 from hydra_node.system.sandbox import confinement
 
 WAYS_IN = {

@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from hydra_node import Config
+from hydra_node.campaigns.snapshots import CampaignFailedError
 from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.enums import Kind
@@ -19,7 +20,6 @@ from hydra_node.daemon import duty_list
 from hydra_node.daemon.duties import DEVNET_GRACE_SECONDS, DutyRunner, is_finished
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.roles.sponsor.campaigns.snapshots import CampaignFailedError
 from hydra_node.session.registry import Rank, register
 from tests.support.events import fast_poller
 from tests.unit.daemon.test_sharing import eventually

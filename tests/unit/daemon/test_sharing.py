@@ -97,8 +97,8 @@ async def test_other_users_cannot_control_the_node(tmp_path: Path) -> None:
         assert node.host is not None
         for path in (tmp_path / "control", tmp_path / API_FILE):
             assert stat.S_IMODE(path.stat().st_mode) & 0o077 == 0 or WINDOWS
-        address = node.host.ipfs.api
-        for api in (address, node.host.api.replace("@", "0@")):
+        url = (tmp_path / API_FILE).read_text(encoding="ascii")
+        for api in (IpfsClient(url).api, url.replace("@", "0@")):
             with IpfsClient(api) as stranger, pytest.raises(StorageError, match="403"):
                 await asyncio.to_thread(stranger.add, b"unwanted")
         assert not node.host.store.pins()

@@ -24,9 +24,9 @@ from hydra_node.evaluation.curve import CurvePoint, ValidationCurve
 from hydra_node.evaluation.metrics import Estimate, Metric
 from hydra_node.evaluation.results import Baseline
 from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.jobs.stopped import StoppedJob, StopState
 from hydra_node.protocol.jobs.certified_head import Certification
 from hydra_node.protocol.learning_curve import StepMetrics
-from hydra_node.roles.sponsor.jobs.stopped import StoppedJob, StopState
 from hydra_node.web.cache import CachedDocument, DocumentCache
 from tests.support.events import make_event
 from tests.unit.dashboard import test_pages

@@ -4,8 +4,8 @@ import unicodedata
 
 import pytest
 
+from hydra_node.campaigns.editing import Sentence
 from hydra_node.dashboard.sentences import _page, _Selection
-from hydra_node.roles.sponsor.campaigns.editing import Sentence
 
 SENTENCES = [Sentence(index, f"Sentence {index:05}", 0, index % 1000 == 0) for index in reversed(range(50_000))]
 

@@ -9,8 +9,8 @@ from hydra_node.collection.folder import Collections
 from hydra_node.dashboard import upkeep
 from hydra_node.dashboard.actions import DRAFT, OUTPUT, ExportModel, MakeBackup
 from hydra_node.dashboard.tasks import MAX_ATTEMPTS, SavedTask, TaskRunner, TaskState, TaskStatus
+from hydra_node.jobs.stopped import StoppedJob, StopState
 from hydra_node.p2p.identity import Identity
-from hydra_node.roles.sponsor.jobs.stopped import StoppedJob, StopState
 from tests.support.collections import create, give
 from tests.support.kept_models import keep_ngrams, withdraw_from_ngrams
 

@@ -6,7 +6,7 @@ import pytest
 
 from hydra_node.dashboard.training import describe_wait
 from hydra_node.dashboard.wording import without_flags
-from hydra_node.roles.participant.computers import Computer, ComputerState
+from hydra_node.networks.computers import Computer, ComputerState
 
 MESSAGES = {
     "the default model is mlp, which is small; --model chooses another": "the default model is mlp, which is small",

@@ -14,8 +14,8 @@ from hydra_node.datasets.audio.pseudonyms import Pseudonyms, is_pseudonym
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.splitting import split_dataset
+from hydra_node.jobs.planning.drafting import gather, warn_of_recordings
 from hydra_node.models.speech.written_texts import is_written_text
-from hydra_node.roles.sponsor.jobs.planning.drafting import gather, warn_of_recordings
 from tests.support.annotations import clock, eaf, srt, textgrid
 from tests.support.ipfs.datasets import Memory, create, picture, write_files
 from tests.support.recordings import recording

@@ -11,10 +11,10 @@ from harness.lots import to_items
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
+from hydra_node.jobs.planning import drafting
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
-from hydra_node.roles.sponsor.jobs.planning import drafting
 from hydra_validator.scoring.encoders.texts import TextEncoder
 from tests.support.ipfs.datasets import Memory, create, named_values
 

@@ -10,9 +10,9 @@ from hydra_node.datasets import campaign_manifest, images, importing, items, sha
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import HydraError
+from hydra_node.jobs.planning.drafting import gather
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
-from hydra_node.roles.sponsor.jobs.planning.drafting import gather
 from tests.support.ipfs.datasets import Memory, entry_of, picture, write_files
 
 

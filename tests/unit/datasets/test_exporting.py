@@ -39,10 +39,10 @@ def test_only_complete_datasets_stay_pinned(tmp_path, monkeypatch):
     monkeypatch.setattr(sharded, "SHARD_BYTES", 1)
     monkeypatch.setattr(sharded, "PARTITION_SHARDS", 1)
     write_files(tmp_path, {"good.csv": "a,label\n" + "1,x\n" * 600, "bad.csv": "a,label\n" + "2,x\n" * 600 + "3,\n"})
-    with offline_ipfs(tmp_path) as ipfs:
-        cid = importing.create(ipfs, str(tmp_path / "good.csv"), ReadOptions(), license_name="", report=print)
-        with pytest.raises(InvalidDataError, match="line 602"):
-            importing.create(ipfs, str(tmp_path / "bad.csv"), ReadOptions(), license_name="", report=print)
-        assert BlockStore(tmp_path / "store").pins() == {cid}
-        BlockStore(tmp_path / "store").gc()
-        assert list(sharded.open_dataset(ipfs, cid)) == [{"a": 1, "label": 0}] * 600
+    ipfs = offline_ipfs(tmp_path)
+    cid = importing.create(ipfs, str(tmp_path / "good.csv"), ReadOptions(), license_name="", report=print)
+    with pytest.raises(InvalidDataError, match="line 602"):
+        importing.create(ipfs, str(tmp_path / "bad.csv"), ReadOptions(), license_name="", report=print)
+    assert BlockStore(tmp_path / "store").pins() == {cid}
+    BlockStore(tmp_path / "store").gc()
+    assert list(sharded.open_dataset(ipfs, cid)) == [{"a": 1, "label": 0}] * 600

@@ -12,8 +12,8 @@ from hydra_node.datasets.splitting import split_dataset, split_for_publishing
 from hydra_node.evaluation.metrics import Estimate, Metric
 from hydra_node.evaluation.results import Outcome, Slice, SliceKind
 from hydra_node.evaluation.speakers import rename_in_outcome
+from hydra_node.jobs.planning.drafting import gather
 from hydra_node.protocol.campaigns.table_conversion import infer_columns, table_to_items
-from hydra_node.roles.sponsor.jobs.planning.drafting import gather
 from tests.support.ipfs.datasets import Memory
 from tests.support.recordings import tone
 

@@ -19,8 +19,8 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.datasets.splitting import split_dataset
+from hydra_node.jobs.planning.drafting import gather
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
-from hydra_node.roles.sponsor.jobs.planning.drafting import gather
 from tests.support.ipfs.datasets import Memory, create
 
 SENTENCES = ["NA", "007", '- He said "no", and left.', *(f"Ẹ kú àárọ̀ number {number}" for number in range(37))]

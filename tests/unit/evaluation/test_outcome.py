@@ -13,7 +13,7 @@ from hydra_node.evaluation.holdout import HoldoutRows
 from hydra_node.evaluation.metrics import Metric, Prediction, Verdict
 from hydra_node.evaluation.results import Outcome, SliceKind
 from hydra_node.evaluation.statistics import score_slices
-from hydra_node.roles.sponsor.jobs import records
+from hydra_node.jobs import records
 from tests.support.scores import summarize
 
 

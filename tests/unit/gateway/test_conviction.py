@@ -16,7 +16,7 @@ from hydra_node.gateway.pay.ledger import BrowserLedger, GradientWork, WageTerms
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.protocol import settlements
-from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.trainer.options import TrainerOptions
 from hydra_validator.audit import judge
 from hydra_validator.audit.job_resources import accusation_tag
 from tests.support.events import FakeHistory

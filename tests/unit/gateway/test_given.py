@@ -16,6 +16,8 @@ from harness.scripted_person import ScriptedPerson
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.collection.entries import Assessed, ClipVote, Decided, Decision, Entry, ItemFindings, Terms, Voted
 from hydra_node.collection.folder import Collection, Collections
+from hydra_node.collection.review import indexing
+from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
 from hydra_node.gateway.people.access import AccessApi, HostedPeople
@@ -23,8 +25,6 @@ from hydra_node.gateway.people.given import GivenApi
 from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.server import Gateway
 from hydra_node.ipfs.ipld import unixfs
-from hydra_node.roles.sponsor.campaigns.review import indexing
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from tests.unit.gateway.test_people import refusal
 
 COLUMNS = (Column("audio", "audio", shape=(32_000,)), Column("text", "text", "completion", shape=(99,)))

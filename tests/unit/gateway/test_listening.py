@@ -13,8 +13,13 @@ import msgspec
 import pytest
 from aiohttp import web
 
+from hydra_node.campaigns import exchange, intake
 from hydra_node.chain.bindings.events import JobOpened, Revoked
 from hydra_node.collection.folder import Collections
+from hydra_node.collection.review import votes
+from hydra_node.collection.review.delivery import Delivery
+from hydra_node.collection.review.ledger import ItemVerdict, ReviewLedger
+from hydra_node.collection.review.submissions import Review
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people import listening
@@ -22,10 +27,6 @@ from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.p2p.admission import MemberEntry
 from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.roles.sponsor.campaigns.review import exchange, intake, votes
-from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewLedger
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from tests.support.collections import create
 from tests.support.events import FakeHistory
 from tests.support.reviews import account, deliver, select, write_recordings

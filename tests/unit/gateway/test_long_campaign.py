@@ -13,6 +13,8 @@ import pytest
 from eth_utils.address import to_checksum_address
 
 from harness import past_jobs
+from hydra_node.campaigns.contributing.admission import find_admission
+from hydra_node.campaigns.contributing.submit import reveal_due_submissions
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.contracts import actions
@@ -28,8 +30,6 @@ from hydra_node.gateway.data.relayer import DAY_SECONDS, REVISITED_PER_TICK, Rel
 from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.protocol.campaigns.budget_queue import expire_overdue
-from hydra_node.roles.contributor.admission import find_admission
-from hydra_node.roles.contributor.submit import reveal_due_submissions
 from tests.support.events import FakeHistory
 
 CAMPAIGN, ITEMS = 1, 5

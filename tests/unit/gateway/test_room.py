@@ -2,14 +2,14 @@
 
 import pytest
 
+from hydra_node.collection.review import indexing
+from hydra_node.collection.review.delivery import Delivery
+from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.review.submissions import Review
 from hydra_node.gateway.people.offers import Offers, count_answers
 from hydra_node.gateway.people.room import largest_share, open_places
 from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.protocol.campaigns.prompt_assignment import ANSWERED
-from hydra_node.roles.sponsor.campaigns.review import indexing
-from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from tests.support.collections import create, give, offer, want
 
 

@@ -15,10 +15,14 @@ import pytest
 from aiohttp import web
 
 from harness.scripted_person import PageRefusedError, ScriptedPerson
+from hydra_node.campaigns import free_speech
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.collection import files, parts
 from hydra_node.collection.entries import Assessed, Decided, Decision, Drafted, ItemFindings, Round, Terms
 from hydra_node.collection.folder import Collection, Collections
+from hydra_node.collection.review import indexing
+from hydra_node.collection.review.delivery import Delivery
+from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.collection.texts import ORGANIZER, TextState
 from hydra_node.datasets import audio, items
 from hydra_node.errors import HydraError
@@ -29,10 +33,6 @@ from hydra_node.gateway.server import Gateway
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.p2p import tasks
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.roles.sponsor.campaigns import free_speech
-from hydra_node.roles.sponsor.campaigns.review import indexing
-from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 from tests.support.collections import add_archive, create, give, holds, offer
 from tests.support.recordings import speak, tone
 from tests.support.systems import not_on_windows

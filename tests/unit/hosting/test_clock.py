@@ -11,15 +11,15 @@ from eth_account.signers.local import LocalAccount
 from eth_utils.address import to_canonical_address
 
 from hydra_node.chain.bindings.events import DrawRequested
+from hydra_node.chain.embedded import producer as producer_module
+from hydra_node.chain.embedded.api import EthApi, decode_transaction
+from hydra_node.chain.embedded.evm import EvmChain
+from hydra_node.chain.embedded.jsonrpc import SimulatedCall
+from hydra_node.chain.embedded.store import ChainDatabase
 from hydra_node.chain.events.layouts import layout_of
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import clock as chain_clock
 from hydra_node.chain.rpc.schema import time_at
-from hydra_node.devnet.embedded import producer as producer_module
-from hydra_node.devnet.embedded.api import EthApi, decode_transaction
-from hydra_node.devnet.embedded.evm import EvmChain
-from hydra_node.devnet.embedded.store import ChainDatabase
-from hydra_node.devnet.jsonrpc import SimulatedCall
 from hydra_node.hosting import clock
 from hydra_node.hosting.clock import PausingProducer, SavedTime
 from hydra_node.hosting.member_api import MemberBudget

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from hydra_node import Computer, ComputerState
-from hydra_node.devnet import jsonrpc
+from hydra_node.chain.embedded import jsonrpc
 from hydra_node.hosting.members import GroupMember, HostService, MemberBook
 from hydra_node.hosting.server import ComputerReports
 

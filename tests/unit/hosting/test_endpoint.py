@@ -8,10 +8,10 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from hydra_node.chain.embedded.jsonrpc import SimulatedCall
 from hydra_node.chain.rpc import greeting, host_connection
 from hydra_node.chain.rpc.hosted_url import HostAccess
 from hydra_node.devnet.chains import free_port
-from hydra_node.devnet.jsonrpc import SimulatedCall
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
 from hydra_node.hosting.member_api import MAX_SIMULATIONS, MemberApi, MemberBudget
 from hydra_node.p2p.identity import Identity

@@ -6,11 +6,11 @@ import msgspec
 import pytest
 import rlp  # type: ignore[import-untyped]  # it ships no types
 
+from hydra_node.chain.embedded import jsonrpc
+from hydra_node.chain.embedded.jsonrpc import RefusalError, SimulatedCall
 from hydra_node.chain.rpc.errors import NoResponseError
 from hydra_node.chain.rpc.transport import MAX_JSON_VALUES, RpcEndpoint
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.devnet import jsonrpc
-from hydra_node.devnet.jsonrpc import RefusalError, SimulatedCall
 from hydra_node.hosting.member_api import check_transaction_shape
 
 ADDRESS = "0x" + "11" * 20

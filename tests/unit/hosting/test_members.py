@@ -7,7 +7,7 @@ import pytest
 from hydra_node.chain.rpc.greeting import Refusal
 from hydra_node.errors import HydraError
 from hydra_node.hosting.members import MEMBER_CREDITS, HostService, MemberBook
-from hydra_node.roles.participant.membership import is_valid_name
+from hydra_node.networks.membership import is_valid_name
 
 OWN, CLASS, LATER = b"o" * 16, b"c" * 16, b"l" * 16
 

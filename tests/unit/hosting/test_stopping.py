@@ -8,7 +8,7 @@ from hydra_node.chain.bindings.events import Certified, JobOpened, JobUpdated, T
 from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.chain.enums import Kind
 from hydra_node.hosting.ended_jobs.stopping import BATCH_SECONDS, can_train, clear_up, is_due, record_stop
-from hydra_node.roles.sponsor.jobs.stopped import StoppedJob, StopState, last_model_folder, load_stopped_job
+from hydra_node.jobs.stopped import StoppedJob, StopState, last_model_folder, load_stopped_job
 from tests.support.events import FakeHistory
 from tests.unit.dashboard.test_pages import TRAINING, job
 

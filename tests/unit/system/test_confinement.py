@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from hydra_node.roles.participant import diagnostics
+from hydra_node.machine import diagnostics
 from hydra_node.system.sandbox import confinement, landlock, seccomp, wire
 from hydra_node.system.sandbox.confinement import DeviceAccess, SandboxGrant
 from hydra_node.system.sandbox.process import CallLimits, Sandbox, SandboxFailedError, SandboxProcess, call_once

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.devnet.embedded.store import ChainDatabase
+from hydra_node.chain.embedded.store import ChainDatabase
 from hydra_node.errors import NewerFormatError
 from hydra_node.system.database import enable_wal, open_database, transaction
 

@@ -25,7 +25,7 @@ for package in sys.argv[1:]:
     for module in pkgutil.walk_packages(importlib.import_module(package).__path__, package + "."):
         if module.name != "hydra_node.runner.ray_workers":  # only --ray imports it
             importlib.import_module(module.name)
-import hydra_node.roles.verifier, hydra_node.roles.sponsor.jobs.follow
+import hydra_node.jobs.verify, hydra_node.jobs.follow
 import hydra_validator.cli, hydra_validator.audit.judge  # a trainer may have to appeal
 try:
     hydra_node.seeded
@@ -35,8 +35,8 @@ except HydraError as error:
 BASE_PACKAGES = (
     "client",
     "cli.commands",
-    "roles.trainer",
-    "roles.contributor",
+    "trainer",
+    "campaigns.contributing",
     "daemon",
     "dashboard",
     "gateway",

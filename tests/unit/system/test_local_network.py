@@ -7,7 +7,7 @@ import pytest
 
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.rpc.hosted_url import HostAccess
-from hydra_node.roles.participant import membership
+from hydra_node.networks import membership
 from hydra_node.system import autostart
 
 SETTING = "Privacy & Security > Local Network"

@@ -2,8 +2,8 @@
 
 import pytest
 
-from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
-from hydra_node.roles.sponsor.jobs.request import JobRequest
+from hydra_node.campaigns.request import CampaignRequest
+from hydra_node.jobs.request import JobRequest
 from hydra_node.system.options import flatten_options
 
 

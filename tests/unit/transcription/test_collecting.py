@@ -109,7 +109,7 @@ def test_the_page_brings_back_no_removed_recording_when_it_resumes_an_upload(cli
 @pytest.fixture
 def reopened(stored, monkeypatch):
     """Let each request for an archive find the collection that it has opened before."""
-    monkeypatch.setattr("hydra_node.roles.sponsor.campaigns.create.open_for_archive", lambda *_: stored)
+    monkeypatch.setattr("hydra_node.campaigns.create.open_for_archive", lambda *_: stored)
 
 
 def test_the_page_brings_back_no_removed_recording_when_it_resumes_a_new_collection(client, reopened, tmp_path):

@@ -8,9 +8,9 @@ import pytest
 
 from hydra_node.chain.bindings.events import Revoked, RoundSettled
 from hydra_node.collection.files import DamagedFileError
+from hydra_node.ipfs.blockstore.offline import StoreClient
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.store_client import StoreClient
 from hydra_validator import validator
 from hydra_validator.campaign.collected import pack_collected
 from hydra_validator.campaign.judge import CampaignJudge

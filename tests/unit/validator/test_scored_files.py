@@ -12,6 +12,8 @@ import numpy as np
 import pytest
 
 from harness.lots import to_items
+from hydra_node.campaigns.prompts import read_prompts
+from hydra_node.campaigns.reference import note_duplicates, note_unchecked
 from hydra_node.datasets import items
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
@@ -20,8 +22,6 @@ from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.table_conversion import infer_columns, nonblank_items
 from hydra_node.protocol.campaigns.wanted_groups import WantedGroup, parse_wants
-from hydra_node.roles.sponsor.campaigns.prompts import read_prompts
-from hydra_node.roles.sponsor.campaigns.reference import note_duplicates, note_unchecked
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
 from tests.support.commands import save
 

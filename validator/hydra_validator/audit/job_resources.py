@@ -27,7 +27,7 @@ from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import INVALID_CONTENT, BlockNotFoundError, StorageError
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.sandbox_pipe import BlockService
+from hydra_node.ipfs.sandbox_pipe import BlockService
 from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs import certification_timing, deterrence, estimate

@@ -28,8 +28,8 @@ from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.atomic_files import atomic_write
-from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.ipfs.kubo.sandbox_pipe import PipedClient
+from hydra_node.ipfs.blocks import Blocks
+from hydra_node.ipfs.sandbox_pipe import PipedClient
 from hydra_node.protocol.jobs import estimate
 from hydra_node.protocol.jobs.job_files import TrainingJob
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, store_evidence
@@ -139,12 +139,12 @@ def run_trial(settings: JobSettings, window: int) -> tuple[float, float]:
         HydraError: An input is invalid, this machine is too small, or no machine could audit the job within its voting
             `window` of so many seconds.
     """
-    with PipedClient() as ipfs:
-        job = _open_job(ipfs, settings)
-        operations = max(1.0, _mean_operations(ipfs, job))
-        _check_window(job.spec, MAX_OPERATIONS_PER_SECOND / operations, window)
-        model = _build_model(job, CPU)
-        return profiler.measure_throughput(model, job.samples), profiler.worst_step_seconds(model, job.samples)
+    ipfs = PipedClient()
+    job = _open_job(ipfs, settings)
+    operations = max(1.0, _mean_operations(ipfs, job))
+    _check_window(job.spec, MAX_OPERATIONS_PER_SECOND / operations, window)
+    model = _build_model(job, CPU)
+    return profiler.measure_throughput(model, job.samples), profiler.worst_step_seconds(model, job.samples)
 
 
 @functools.lru_cache(maxsize=1)
@@ -153,7 +153,7 @@ def _open_program(settings: JobSettings) -> Program:
     return open_program(PipedClient(), settings.spec)
 
 
-def _open_job(ipfs: IpfsClient, settings: JobSettings) -> TrainingJob:
+def _open_job(ipfs: Blocks, settings: JobSettings) -> TrainingJob:
     program = _open_program(settings)
     terms = msgspec.json.decode(settings.terms, type=TrainingTerms)
     samples, held_out = open_samples(ipfs, program).split(settings.spec)
@@ -173,7 +173,7 @@ def _check_window(spec: TrainingSpec, samples_per_s: float, window: int) -> None
         raise HydraError(f"an audit may take {needed:,} s, but the window is {window:,} s")
 
 
-def _mean_operations(ipfs: IpfsClient, job: TrainingJob) -> float:
+def _mean_operations(ipfs: Blocks, job: TrainingJob) -> float:
     """Check every sample that the job trains on, and return `profiler.mean_operations`."""
     batches = open_samples(ipfs, job.program).scan(job.spec)
     lengths = np.concatenate([batch.lengths_or_zeros().astype(np.int32) for batch in batches])

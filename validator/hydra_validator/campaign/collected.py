@@ -7,11 +7,11 @@ from hydra_node.chain.events.store import EventStore
 from hydra_node.collection.files import DamagedFileError
 from hydra_node.collection.folder import Collection
 from hydra_node.datasets import items
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
 from hydra_validator.campaign.payloads import Reveal
 
 
-def pack_collected(submissions: Iterable[Reveal], collection: Collection, ipfs: IpfsClient) -> None:
+def pack_collected(submissions: Iterable[Reveal], collection: Collection, ipfs: Blocks) -> None:
     """Add to `ipfs` the payload of each of some submissions that a `collection` still has. Blocking.
 
     Raises:

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from hydra_node.compute.engine.precompile import compile_kernels
 from hydra_node.datasets import items, merkle
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.ipfs.kubo.sandbox_pipe import BlockService, PipedClient
+from hydra_node.ipfs.sandbox_pipe import BlockService, PipedClient
 from hydra_node.protocol.campaigns.arrival_checks import CheckedItem, CheckedSubmission
 from hydra_node.protocol.campaigns.capacity import Capacity, payload_limit
 from hydra_node.protocol.campaigns.clip_quality import ClipMeasures
@@ -126,7 +126,7 @@ class SandboxedScoring:
     """
 
     def __init__(
-        self, scheduler: SandboxScheduler, job_id: int, policy: CampaignPolicy, ipfs: IpfsClient, folder: Path
+        self, scheduler: SandboxScheduler, job_id: int, policy: CampaignPolicy, ipfs: Blocks, folder: Path
     ) -> None:
         self.scheduler = scheduler
         self.job_id = job_id
@@ -283,16 +283,16 @@ def prompt_digests(policy: CampaignPolicy) -> list[bytes]:
 
     With the digests, the validator can count the answers to each prompt without decoding the prompts itself.
     """
-    with PipedClient() as ipfs:
-        return [items.item_hash(prompt) for prompt in download_prompts(ipfs, policy, timeout=None).posted]
+    ipfs = PipedClient()
+    return [items.item_hash(prompt) for prompt in download_prompts(ipfs, policy, timeout=None).posted]
 
 
 def count_reference(policy: CampaignPolicy) -> int:
     """Return the number of items in a campaign's reference set. This runs in a sandbox. Raises
     MalformedSubmissionError.
     """
-    with PipedClient() as ipfs:
-        return len(load_reference(ipfs, policy))
+    ipfs = PipedClient()
+    return len(load_reference(ipfs, policy))
 
 
 def run_trial(policy: CampaignPolicy) -> float:
@@ -305,10 +305,10 @@ def run_trial(policy: CampaignPolicy) -> float:
         InvalidReferenceError: Nothing can be measured against the reference.
         UnsupportedModelError: A model is invalid or not trusted.
     """
-    with PipedClient() as ipfs:
-        models = load_models(ipfs, policy)
-        reference = load_reference(ipfs, policy)
-        prompts = load_prompts(ipfs, policy)
+    ipfs = PipedClient()
+    models = load_models(ipfs, policy)
+    reference = load_reference(ipfs, policy)
+    prompts = load_prompts(ipfs, policy)
     check_reference(reference, policy.view, has_prompts=prompts is not None)
     seconds = 0.0 if is_reference_too_small(policy.view, reference) else models.time_item(policy.view.text_bytes)
     trial = RevealedSubmission(0, "", reference[-_TRIAL_ITEMS:])
@@ -330,9 +330,9 @@ def score(policy: CampaignPolicy, stored: list[StoredSubmission], seed: int, cac
         seed: The random seed of the round, which no contributor knew.
         cache: The folder of the campaign's `FeatureStore`.
     """
-    with PipedClient() as ipfs:
-        submissions = (_load(ipfs, policy.view, each) for each in stored)
-        return score_campaign(submissions=submissions, seed=seed, **_scorer_options(ipfs, policy, cache))
+    ipfs = PipedClient()
+    submissions = (_load(ipfs, policy.view, each) for each in stored)
+    return score_campaign(submissions=submissions, seed=seed, **_scorer_options(ipfs, policy, cache))
 
 
 def check(policy: bytes, cache: str, stored: StoredSubmission, *, with_measures: bool) -> CheckedSubmission:
@@ -389,7 +389,7 @@ class _CheckerState:
 _checker_state = cache(_CheckerState)
 
 
-def _scorer_options(ipfs: IpfsClient, policy: CampaignPolicy, cache: str) -> dict[str, Any]:
+def _scorer_options(ipfs: Blocks, policy: CampaignPolicy, cache: str) -> dict[str, Any]:
     """Return all arguments of `CampaignScorer` but the seed, and fetch the files that they need."""
     reference = load_reference(ipfs, policy)
     return {
@@ -404,7 +404,7 @@ def _scorer_options(ipfs: IpfsClient, policy: CampaignPolicy, cache: str) -> dic
     }
 
 
-def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item, ...]:
+def load_reference(ipfs: Blocks, policy: CampaignPolicy) -> tuple[items.Item, ...]:
     """Return the sponsor's reference set: the examples with which submissions are compared. It may be empty.
 
     This blocks while it fetches the file. It raises StorageError or MalformedSubmissionError.
@@ -417,7 +417,7 @@ def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item
     return reference
 
 
-def load_prompts(ipfs: IpfsClient, policy: CampaignPolicy) -> Prompts | None:
+def load_prompts(ipfs: Blocks, policy: CampaignPolicy) -> Prompts | None:
     """Return the prompts that the sponsor has posted for contributors to answer, or None if the campaign has none.
 
     This blocks while it fetches the file. It raises StorageError.
@@ -429,7 +429,7 @@ def load_prompts(ipfs: IpfsClient, policy: CampaignPolicy) -> Prompts | None:
     return prompts
 
 
-def load_models(ipfs: IpfsClient, policy: CampaignPolicy) -> ScoringModels:
+def load_models(ipfs: Blocks, policy: CampaignPolicy) -> ScoringModels:
     """Build the pretrained models with which a campaign's items are encoded. This blocks while it fetches their files.
 
     Raises:
@@ -439,7 +439,7 @@ def load_models(ipfs: IpfsClient, policy: CampaignPolicy) -> ScoringModels:
     return ScoringModels.load(_read_models(ipfs, policy), policy.view.modality)
 
 
-def _read_models(ipfs: IpfsClient, policy: CampaignPolicy) -> dict[str, dict[str, bytes]]:
+def _read_models(ipfs: Blocks, policy: CampaignPolicy) -> dict[str, dict[str, bytes]]:
     files: dict[str, dict[str, bytes]] = {
         role: {name: ipfs.cat(Cid.parse(cid), model.size) for name, cid in model.files.items()}
         for role, model in policy.models.items()
@@ -448,7 +448,7 @@ def _read_models(ipfs: IpfsClient, policy: CampaignPolicy) -> dict[str, dict[str
     return files
 
 
-def _load(ipfs: IpfsClient, view: RowView, stored: StoredSubmission) -> RevealedSubmission:
+def _load(ipfs: Blocks, view: RowView, stored: StoredSubmission) -> RevealedSubmission:
     if stored.fault:
         return RevealedSubmission(stored.id, stored.contributor, (), stored.fault, stored.standing)
     packed = ipfs.cat(Cid.parse(stored.cid), payload_limit(view, stored.item_count))

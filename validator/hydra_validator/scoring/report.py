@@ -13,9 +13,9 @@ from msgspec import Meta
 
 from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.datasets import merkle
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.scores import (
     MAX_SUBMISSIONS,
     UNCHECKED,
@@ -182,7 +182,7 @@ def build(
     return document, tree
 
 
-def save(ipfs: IpfsClient, document: Mapping[str, Any]) -> Cid:
+def save(ipfs: Blocks, document: Mapping[str, Any]) -> Cid:
     """Store a scoring report in IPFS without pinning it, and return its CID. This blocks.
 
     The leaves of the reward tree stay in the root block, which validators keep forever. A claim reads nothing else.

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Annotated
 import segno
 import typer
 
+from hydra_node.campaigns.request import CampaignRequest
 from hydra_node.cli.console.options import NumberArgument
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
-from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 
 if TYPE_CHECKING:
     from hydra_node.protocol.campaigns.invitations import CampaignInvitation
@@ -102,8 +102,8 @@ def review(
 
     Example: hydra-node campaign review 1 --sheet people.csv
     """
-    from hydra_node.roles.sponsor.campaigns.review.display import escape_invisible
-    from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState
+    from hydra_node.collection.review.display import escape_invisible
+    from hydra_node.collection.review.ledger import ItemState
 
     opened = client.campaign(number).review()
     if sheet:

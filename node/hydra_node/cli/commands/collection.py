@@ -7,12 +7,12 @@ from typing import Annotated
 
 import typer
 
+from hydra_node.campaigns.editing import DEFAULT_DAYS, Sentence
 from hydra_node.cli.commands.transcribing import Format
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.collection.texts import TextState
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.roles.sponsor.campaigns.editing import DEFAULT_DAYS, Sentence
 from hydra_node.system.terminal import pluralize
 
 NumberArgument = Annotated[int, typer.Argument(min=1, help="The collection's number.")]

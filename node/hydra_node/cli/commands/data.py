@@ -71,7 +71,7 @@ def status(client: Client, output: Output) -> None:
 
     Example: hydra-node data status --wallet me
     """
-    from hydra_node.roles.contributor.status import SubmissionStatus
+    from hydra_node.campaigns.contributing.status import SubmissionStatus
 
     rows = [astuple(each) for each in client.submissions()]
     columns = [each.name for each in fields(SubmissionStatus)]

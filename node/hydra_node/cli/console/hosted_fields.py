@@ -23,7 +23,7 @@ def simplify_if_hosted(session: Session, output: Output, fields: Mapping[str, An
     """
     if output.as_json or session.host_key is None:
         return dict(fields)
-    from hydra_node.roles.participant.membership import fetch_name  # imports web3, which --help should not wait for
+    from hydra_node.networks.membership import fetch_name  # imports web3, which --help should not wait for
 
     shown = {name: value for name, value in fields.items() if name not in _HIDDEN}
     for name in _ACCOUNTS & shown.keys():

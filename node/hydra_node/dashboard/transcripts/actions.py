@@ -18,8 +18,8 @@ from hydra_node.dashboard.actions import (
     uploaded,
 )
 from hydra_node.errors import HydraError
-from hydra_node.roles.participant.own_host import readable_collections
-from hydra_node.roles.sponsor.retraining import request_again
+from hydra_node.jobs.retraining import request_again
+from hydra_node.networks.own_host import readable_collections
 from hydra_node.system import filesystem
 from hydra_node.transcription import TranscriptFormat
 

@@ -10,6 +10,7 @@ from typing import Annotated, Any
 import msgspec
 from aiohttp import web
 
+from hydra_node.campaigns.continuing import takes_uploads
 from hydra_node.client.client import Client
 from hydra_node.collection import files
 from hydra_node.collection.folder import Collection
@@ -18,9 +19,8 @@ from hydra_node.collection.texts import ORGANIZER, TextState
 from hydra_node.dashboard.view import ChainView
 from hydra_node.datasets import audio
 from hydra_node.hosting.sharing import describe_wait
-from hydra_node.roles.sponsor.campaigns.continuing import takes_uploads
-from hydra_node.roles.sponsor.jobs.checkpoints.folder import RunFolder
-from hydra_node.roles.sponsor.retraining import can_repeat
+from hydra_node.jobs.checkpoints.folder import RunFolder
+from hydra_node.jobs.retraining import can_repeat
 from hydra_node.web.searching import matcher, searchable
 from hydra_node.web.server import json_response, parse_query, read_json
 

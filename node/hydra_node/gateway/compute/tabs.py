@@ -20,7 +20,7 @@ from hydra_node.events import Event, Joined, Listener, Notice, Topic
 from hydra_node.gateway.pay.ledger import BrowserLedger
 from hydra_node.gateway.people.access import confirmed_person_of
 from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
-from hydra_node.roles.participant.computers import MAX_CORES, MAX_TEXT_LENGTH, Computer, ComputerState
+from hydra_node.networks.computers import MAX_CORES, MAX_TEXT_LENGTH, Computer, ComputerState
 
 READY_SECONDS = 180.0
 """How long a browser tab counts as ready to compute after its latest report. A hidden tab reports only once a minute.

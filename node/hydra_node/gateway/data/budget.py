@@ -12,6 +12,12 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
+from hydra_node.campaigns.contributing.admission import (
+    Admission,
+    commit_authorization,
+    find_admission,
+    redemption_message,
+)
 from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.events import BondSettled, Committed, Invited
 from hydra_node.chain.contracts import actions, lifecycle
@@ -26,12 +32,6 @@ from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.budget_queue import free_items, intake_of
 from hydra_node.protocol.claims import claimed_by
-from hydra_node.roles.contributor.admission import (
-    Admission,
-    commit_authorization,
-    find_admission,
-    redemption_message,
-)
 
 SHARE = 4
 """One IP subnet may use at most 1/`SHARE` of the part of a gateway's budget that the other subnets have not used.

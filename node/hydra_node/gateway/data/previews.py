@@ -19,10 +19,10 @@ from PIL import Image
 from hydra_node.datasets import dates, items
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import MalformedSubmissionError
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError, TooLargeError
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
@@ -101,7 +101,7 @@ def prompts_of(cache: DocumentCache, store: BlockStore, policy: CampaignPolicy) 
     return cache.load(_read_prompts, store, policy.canonical_bytes()).value
 
 
-def _read_prompts(ipfs: IpfsClient, store: BlockStore, encoded_policy: bytes) -> Prompts | None:
+def _read_prompts(ipfs: Blocks, store: BlockStore, encoded_policy: bytes) -> Prompts | None:
     policy = CampaignPolicy.from_bytes(encoded_policy)
     assert policy.prompts is not None
     try:
@@ -112,7 +112,7 @@ def _read_prompts(ipfs: IpfsClient, store: BlockStore, encoded_policy: bytes) ->
         return None
 
 
-def _read_and_discard(ipfs: IpfsClient, store: BlockStore, reference: str, view: RowView) -> list[Example]:
+def _read_and_discard(ipfs: Blocks, store: BlockStore, reference: str, view: RowView) -> list[Example]:
     with _discarding(store, reference):
         try:
             return read_examples(ipfs, reference, view)
@@ -138,7 +138,7 @@ def _discarding(store: BlockStore, name: str) -> Iterator[None]:
             store.discard(cid)
 
 
-def read_examples(ipfs: IpfsClient, reference: str, view: RowView) -> list[Example]:
+def read_examples(ipfs: Blocks, reference: str, view: RowView) -> list[Example]:
     """Download a campaign's reference set, and return previews of a few rows, taken from its classes in turn. Blocking.
 
     Args:

@@ -24,6 +24,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
+from hydra_node.campaigns.contributing.admission import revoke_authorization
+from hydra_node.campaigns.contributing.submit import CommitmentOpening, new_opening, prepare_items
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.base import ContractEvent
@@ -45,9 +47,9 @@ from hydra_node.errors import HydraError
 from hydra_node.gateway.data.delegation import require_accepted
 from hydra_node.gateway.data.previews import Example, examples_of, prompts_of
 from hydra_node.gateway.data.uploads import RelayRefusedError
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld import large_nodes, unixfs
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.access import has_private_reference
@@ -61,8 +63,6 @@ from hydra_node.protocol.campaigns.scores import FULL_SCORE, Scores
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.protocol.terms import finality_seconds
-from hydra_node.roles.contributor.admission import revoke_authorization
-from hydra_node.roles.contributor.submit import CommitmentOpening, new_opening, prepare_items
 from hydra_node.web.cache import DocumentCache
 
 log = logging.getLogger(__name__)
@@ -625,7 +625,7 @@ class Relayer:
             self.submissions = {key: each for key, each in self.submissions.items() if key not in expired}
 
 
-def _read_policy(ipfs: IpfsClient, terms: CampaignTerms, job: JobTerms) -> CampaignPolicy | None:
+def _read_policy(ipfs: Blocks, terms: CampaignTerms, job: JobTerms) -> CampaignPolicy | None:
     """Return a policy, or None if it has too many labels for a page. Raises HydraError if it is invalid."""
     policy = download_policy(ipfs, terms, job)
     if policy.view.classes > MAX_LABELS:
@@ -633,6 +633,6 @@ def _read_policy(ipfs: IpfsClient, terms: CampaignTerms, job: JobTerms) -> Campa
     return policy
 
 
-def _read_result(ipfs: IpfsClient, campaign: int, cid: str, root: bytes) -> tuple[Scores, RewardTree | None]:
+def _read_result(ipfs: Blocks, campaign: int, cid: str, root: bytes) -> tuple[Scores, RewardTree | None]:
     document = large_nodes.read(Cid.parse(cid), partial(ipfs.block, timeout=FETCH_TIMEOUT)).value
     return Scores.read(document), None if root == NO_ROOT else RewardTree.from_document(campaign, document, root)

@@ -15,6 +15,7 @@ import msgspec
 from aiohttp import web
 from cachetools import TTLCache
 
+from hydra_node.campaigns.contributing.admission import Admission, find_admission
 from hydra_node.chain.addresses import parse_address
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data import uploads
@@ -22,7 +23,6 @@ from hydra_node.gateway.data.budget import BudgetedRelayer, UnsignedUpload, fits
 from hydra_node.gateway.data.campaigns import CampaignApi, CampaignNumber, Commitment, read_chunks
 from hydra_node.protocol.campaigns.invitations import keys_used_by
 from hydra_node.protocol.campaigns.prompt_assignment import PromptAssignment, assignment_of
-from hydra_node.roles.contributor.admission import Admission, find_admission
 from hydra_node.web.server import client_key, parse_query
 
 MAX_BUFFERED_BYTES = 256 * 2**20

@@ -22,7 +22,7 @@ from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.gateway.pay.ledger import BrowserLedger, UncheckedResult
 from hydra_node.gateway.protocol import result_digest
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.protocol.jobs.job_files import StoredJob
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError, read_evidence
 from hydra_node.runner.accusations import max_evidence_bytes, parse_evidence
@@ -65,7 +65,7 @@ def find_liars(model: Model, samples: Samples, results: Iterable[UncheckedResult
     return {each.signer for each in results if true_digests.get(each.inputs, each.digest) != each.digest}
 
 
-def trace(ipfs: IpfsClient, ledger: BrowserLedger, job: StoredJob, peer: str, cid: str) -> set[str]:
+def trace(ipfs: Blocks, ledger: BrowserLedger, job: StoredJob, peer: str, cid: str) -> set[str]:
     """Recompute the step for which the gateway was accused, and return the browsers that gave it a false result.
 
     Blocking.

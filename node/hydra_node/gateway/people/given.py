@@ -22,6 +22,8 @@ from hydra_node.collection import files
 from hydra_node.collection.entries import StoredRow
 from hydra_node.collection.files import DamagedFileError
 from hydra_node.collection.folder import MAX_UNDOS, Collection, Collections
+from hydra_node.collection.review.ledger import ItemState, ReviewLedger
+from hydra_node.collection.review.recording import upload_of
 from hydra_node.collection.state import Upload
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
@@ -29,8 +31,6 @@ from hydra_node.gateway.data.campaigns import MAX_WORKERS, CampaignNumber
 from hydra_node.gateway.data.previews import MAX_CHARACTERS, THUMBNAIL_SIDE, Preview, preview_row
 from hydra_node.gateway.people.access import person_of, reload_person
 from hydra_node.gateway.people.store import PeopleStore, Person
-from hydra_node.roles.sponsor.campaigns.review.ledger import ItemState, ReviewLedger
-from hydra_node.roles.sponsor.campaigns.review.recording import upload_of
 from hydra_node.web.server import json_response, read_json
 
 _MEDIA = ("audio", "image")

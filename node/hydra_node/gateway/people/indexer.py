@@ -4,14 +4,14 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
+from hydra_node.campaigns import intake, rounds
 from hydra_node.chain.bindings.events import Revealed, Revoked
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.collection import parts
 from hydra_node.collection.folder import TABLE_FILE, TEXTS_TABLE_FILE, Collection, Collections
-from hydra_node.roles.sponsor import rounds
-from hydra_node.roles.sponsor.campaigns.review import indexing, intake, recording
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
-from hydra_node.roles.sponsor.campaigns.review.table import write_table
+from hydra_node.collection.review import indexing, recording
+from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.review.table import write_table
 
 
 async def keep_indexed(

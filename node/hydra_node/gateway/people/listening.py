@@ -15,12 +15,16 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 from aiohttp import web
 
+from hydra_node.campaigns import intake, rounds
+from hydra_node.campaigns.exchange import serve_votes
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.enums import Kind
 from hydra_node.collection import parts
 from hydra_node.collection.folder import Collection
+from hydra_node.collection.review import indexing, recording, votes
+from hydra_node.collection.review.ledger import ItemVerdict, ReviewLedger
 from hydra_node.collection.texts import clean_text
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
@@ -31,10 +35,6 @@ from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.gateway.people.writing import PLAY_FIRST, has_versions_left, special_letters
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import download_policy, policy_source
-from hydra_node.roles.sponsor import rounds
-from hydra_node.roles.sponsor.campaigns.review import indexing, intake, recording, votes
-from hydra_node.roles.sponsor.campaigns.review.exchange import serve_votes
-from hydra_node.roles.sponsor.campaigns.review.ledger import ItemVerdict, ReviewLedger
 from hydra_node.web.server import read_json
 
 _LAST_CLIP = """SELECT ticket, verdict, payload, item, is_withdrawn

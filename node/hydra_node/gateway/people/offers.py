@@ -9,6 +9,7 @@ from functools import lru_cache
 import msgspec
 
 from hydra_node.collection.folder import Collection
+from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.collection.state import CollectionState
 from hydra_node.gateway.people import room
 from hydra_node.gateway.people.store import PeopleStore, PersonState
@@ -16,7 +17,6 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompt_assignment import ANSWERED
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.row_view import RowView
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
 
 _LEFT_OUT = """SELECT contributor, count(*) FROM reviewed WHERE campaign = ? AND NOT is_withdrawn
     AND (is_checked OR needs_no_score) AND state IN ('dropped', 'rejected') GROUP BY contributor"""

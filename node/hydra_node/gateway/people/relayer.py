@@ -16,6 +16,8 @@ from dataclasses import asdict, replace
 from functools import partial
 from typing import Any
 
+from hydra_node.campaigns import rounds
+from hydra_node.campaigns.contributing.admission import commit_authorization, redemption_message, revoke_authorization
 from hydra_node.chain.bindings.events import Committed, JobOpened, Revoked
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
@@ -33,8 +35,6 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.budget_queue import intake_of, is_queued
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts
-from hydra_node.roles.contributor.admission import commit_authorization, redemption_message, revoke_authorization
-from hydra_node.roles.sponsor import rounds
 
 QUIET_SECONDS = 10.0
 MAX_NEEDLESS_COPIES = 200

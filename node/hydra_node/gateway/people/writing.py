@@ -22,9 +22,15 @@ import msgspec
 from aiohttp import web
 from cachetools import TTLCache
 
+from hydra_node.campaigns import intake
+from hydra_node.campaigns.rounds import has_nothing_to_score
 from hydra_node.collection import files, parts
 from hydra_node.collection.entries import Written
 from hydra_node.collection.folder import Collection, Collections
+from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.review.recording import upload_of
+from hydra_node.collection.review.submissions import IN_DATASET
+from hydra_node.collection.review.votes import MAX_DAILY_CLIPS, MAX_DAILY_SKIPS, PLAYED_SHARE
 from hydra_node.collection.texts import TextState, Transcript, clean_text
 from hydra_node.datasets import audio
 from hydra_node.errors import HydraError
@@ -32,12 +38,6 @@ from hydra_node.gateway.data.campaigns import MAX_WORKERS, CampaignNumber
 from hydra_node.gateway.people.access import person_of, reload_person
 from hydra_node.gateway.people.offers import first_instructions
 from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
-from hydra_node.roles.sponsor.campaigns.review import intake
-from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewLedger
-from hydra_node.roles.sponsor.campaigns.review.recording import upload_of
-from hydra_node.roles.sponsor.campaigns.review.submissions import IN_DATASET
-from hydra_node.roles.sponsor.campaigns.review.votes import MAX_DAILY_CLIPS, MAX_DAILY_SKIPS, PLAYED_SHARE
-from hydra_node.roles.sponsor.rounds import has_nothing_to_score
 from hydra_node.web.server import read_json
 
 SECOND_HEARING_EVERY = 5

@@ -34,17 +34,17 @@ from hydra_node.hosting.ended_jobs import stopping
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.members import MemberBook
 from hydra_node.hosting.upkeep import block_stores
+from hydra_node.ipfs.blockstore.offline import StoreClient
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import InvalidCidError
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.store_client import StoreClient
+from hydra_node.jobs import records
+from hydra_node.jobs.kept_models import list_kept_models, load_kept_model, model_folder
+from hydra_node.jobs.kept_texts import forget_withdrawn
+from hydra_node.jobs.stopped import StopState, list_stopped_jobs, load_stopped_job
 from hydra_node.p2p.tasks import in_background
-from hydra_node.roles.participant.stored_datasets import erase_datasets, stored_lineage
-from hydra_node.roles.participant.withdrawals import first_withdrawal, withdrawn_from
-from hydra_node.roles.sponsor.jobs import records
-from hydra_node.roles.sponsor.jobs.kept_models import list_kept_models, load_kept_model, model_folder
-from hydra_node.roles.sponsor.jobs.kept_texts import forget_withdrawn
-from hydra_node.roles.sponsor.jobs.stopped import StopState, list_stopped_jobs, load_stopped_job
+from hydra_node.storage.erasure import erase_datasets, stored_lineage
+from hydra_node.storage.withdrawals import first_withdrawal, withdrawn_from
 from hydra_node.system import supervisor
 from hydra_node.system.processes import python_command
 

@@ -15,7 +15,7 @@ def main() -> None:
     logs.configure("warning", sys.stderr)
     try:
         with extras.explain_missing_imports():
-            from hydra_node.roles.sponsor.follow_up import open_follow_up
+            from hydra_node.jobs.follow_up import open_follow_up
 
             open_follow_up(Client().session, int(sys.argv[1]))
     except HydraError as error:

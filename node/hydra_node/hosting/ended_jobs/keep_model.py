@@ -14,7 +14,7 @@ def main() -> None:
     """Keep the model of the job that the first argument names, at a low priority."""
     logs.configure("warning", sys.stderr)
     priority.lower()
-    from hydra_node.roles.sponsor.model_keeping import keep_model
+    from hydra_node.jobs.model_keeping import keep_model
 
     try:
         keep_model(Client().session, int(sys.argv[1]))

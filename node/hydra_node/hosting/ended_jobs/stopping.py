@@ -11,14 +11,14 @@ from msgspec.structs import replace
 from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts.lifecycle import job_state, training_terms
 from hydra_node.chain.events.store import EventStore
-from hydra_node.protocol.jobs.certified_head import certified_head_of
-from hydra_node.roles.sponsor.jobs.stopped import (
+from hydra_node.jobs.stopped import (
     StoppedJob,
     StopState,
     last_model_folder,
     list_stopped_jobs,
     load_stopped_job,
 )
+from hydra_node.protocol.jobs.certified_head import certified_head_of
 from hydra_node.system import filesystem
 
 BATCH_SECONDS = 1800

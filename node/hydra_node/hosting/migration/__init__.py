@@ -22,7 +22,7 @@ import msgspec
 from hydra_node.errors import HydraError, NewerFormatError
 from hydra_node.events import Busy, Listener, Notice
 from hydra_node.hosting.folder import HostFolder
-from hydra_node.roles.participant.own_host import MIGRATED_FILE, awaits_migration
+from hydra_node.networks.own_host import MIGRATED_FILE, awaits_migration
 from hydra_node.system import filesystem, supervisor
 
 _PENDING = "campaign-*.json"

@@ -41,7 +41,7 @@ from hydra_node.ipfs.ipld import large_nodes, unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError, PostedPrompts
 from hydra_node.protocol.campaigns.scores import Scores
-from hydra_node.roles.participant.withdrawals import withdrawn_from
+from hydra_node.storage.withdrawals import withdrawn_from
 from hydra_node.system.terminal import pluralize
 
 _PROGRESS_EVERY = 20

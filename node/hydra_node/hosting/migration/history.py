@@ -15,11 +15,11 @@ from typing import NamedTuple
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.embedded.evm import EvmChain
+from hydra_node.chain.embedded.store import ChainDatabase
 from hydra_node.chain.events.layouts import layout_of
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import hosted_url
-from hydra_node.devnet.embedded.evm import EvmChain
-from hydra_node.devnet.embedded.store import ChainDatabase
 from hydra_node.events import Listener, Notice
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.migration.old_files import copy_of

@@ -27,7 +27,7 @@ from hydra_node.hosting.folder import TAB_LEDGERS, HostFolder
 from hydra_node.hosting.members import HostService, MemberBook
 from hydra_node.hosting.recovery import replacement
 from hydra_node.hosting.recovery.chain_record import ChainRecord
-from hydra_node.roles.sponsor.jobs.kept_texts import NGRAMS_PATTERN, count_ngrams, load_texts
+from hydra_node.jobs.kept_texts import NGRAMS_PATTERN, count_ngrams, load_texts
 from hydra_node.system import database, filesystem
 
 _OMITTED = ("chain", "former", "treasury", "run", "stopped", "withdrawn", "collections", SPEAKERS_FOLDER, *HostService)

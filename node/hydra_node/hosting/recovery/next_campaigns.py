@@ -5,10 +5,10 @@ It is a process of its own, because it acts as the owner, and loads libraries th
 
 import sys
 
+from hydra_node.campaigns.continuing import continue_if_needed
 from hydra_node.client.client import Client
 from hydra_node.errors import HydraError
-from hydra_node.roles.participant.own_host import readable_collections
-from hydra_node.roles.sponsor.campaigns.continuing import continue_if_needed
+from hydra_node.networks.own_host import readable_collections
 from hydra_node.session.session import Session
 from hydra_node.system import extras
 

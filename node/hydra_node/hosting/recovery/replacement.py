@@ -26,7 +26,7 @@ from hydra_node.hosting.recovery.chain_record import ChainRecord, Credits
 from hydra_node.system import database, filesystem, release
 
 if TYPE_CHECKING:
-    from hydra_node.devnet.embedded.evm import EvmChain, GenesisAccount
+    from hydra_node.chain.embedded.evm import EvmChain, GenesisAccount
 
 JOB_COUNT_SLOT = 3
 """Where JobEscrow stores `jobCount`. The host sets it directly, so its contracts are the same as everywhere."""
@@ -90,7 +90,7 @@ def note_deployment(folder: HostFolder) -> ChainRecord:
 
 def genesis(folder: HostFolder, record: ChainRecord) -> dict[Address, GenesisAccount]:
     """Return the accounts with which the host's next chain begins. The treasury owns all ether."""
-    from hydra_node.devnet.embedded.evm import GenesisAccount  # py-evm takes a third of a second to import
+    from hydra_node.chain.embedded.evm import GenesisAccount  # py-evm takes a third of a second to import
 
     members = (to_canonical_address(each.account) for each in MemberBook.load(folder.members_file).members)
     accounts = dict.fromkeys(members, GenesisAccount(nonce=record.first_nonce)) if record.first_nonce else {}
@@ -121,8 +121,8 @@ def _find_fault(folder: HostFolder, record: ChainRecord) -> str:
 
 
 def _check_database(folder: HostFolder, deployment: Deployment, record: ChainRecord) -> str:
-    from hydra_node.devnet.embedded.evm import EvmChain
-    from hydra_node.devnet.embedded.store import ChainDatabase
+    from hydra_node.chain.embedded.evm import EvmChain
+    from hydra_node.chain.embedded.store import ChainDatabase
 
     file = folder.chain_folder / "chain.sqlite"
     if not file.exists() or database.is_damaged(file):

@@ -1,6 +1,5 @@
-"""The RPC API of Kubo, the reference implementation of IPFS, through which blocking code adds and reads content.
+"""The RPC API of Kubo, the reference implementation of IPFS.
 
-`client` speaks that API, and is where to start reading. It normally talks to `server`, which each Hydra node embeds.
-It works with a real Kubo daemon too, to and from which `bridge` copies what a user names. `sandbox_pipe` gives
-a sandboxed process a restricted client.
+`client` speaks that API with ipfshttpclient, and `bridge` uses it to copy what a user names to and from a Kubo daemon.
+With `server`, a Hydra node offers its own blocks to other programs in the same way.
 """

@@ -6,11 +6,10 @@ import re
 import threading
 import time
 import warnings
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
-from functools import partial
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, NamedTuple, Self
+from typing import Any, Self
 from urllib.parse import urlsplit
 
 import ipfshttpclient
@@ -19,7 +18,7 @@ from ipfshttpclient import exceptions as ipfs_errors
 from ipfshttpclient.http_common import multiaddr_to_url_data
 from ipfshttpclient.multipart import stream_files
 
-from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.blocks import DEFAULT_TIMEOUT, Blocks, StallTimer
 from hydra_node.ipfs.errors import (
     INVALID_CONTENT,
     ContentNotFoundError,
@@ -27,18 +26,12 @@ from hydra_node.ipfs.errors import (
     StorageUnavailableError,
     TooLargeError,
 )
-from hydra_node.ipfs.ipld import dag, large_nodes, unixfs
+from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
-from hydra_node.ipfs.ipld.links import decode_node
-from hydra_node.ipfs.ipld.unixfs import UnixfsKind, import_tree
 
-MAX_LISTING_BYTES = 4 * MAX_BLOCK_BYTES  # of the root blocks of a directory's entries, which state their sizes
-DEFAULT_TIMEOUT = 60.0
-DEFAULT_MAX_BYTES = 256 * 1024 * 1024
 _IDLE_CONNECTIONS = 2
 _TIMEOUT_MARGIN = 5.0
 """Seconds added to the socket timeout, so that the daemon can report its own timeout first."""
-_BLOCKS_PER_REQUEST = 16
 _NOT_HIDDEN = re.compile(r"(?!(.*[/\\])?\.)", re.DOTALL)  # the glob "**" would match hidden files in subfolders
 _NOT_FOUND = ("not found", "could not find", "no link named")
 
@@ -46,56 +39,21 @@ _NOT_FOUND = ("not found", "could not find", "no link named")
 warnings.filterwarnings("ignore", message="The 'strict' parameter is no longer needed", category=FutureWarning)
 
 
-class DirectoryEntry(NamedTuple):
-    """A file or subdirectory in an IPFS directory. For a file, `size` is the size of its content in bytes."""
-
-    name: str
-    cid: Cid
-    size: int
-    kind: UnixfsKind
-
-
-class _StallTimer:
-    """Fails a transfer that gains less than one full block in `seconds`, so that tiny blocks cannot prolong it."""
-
-    def __init__(self, cid: Cid, seconds: float) -> None:
-        self._cid = cid
-        self._seconds = seconds
-        self._reset()
-
-    def _reset(self) -> None:
-        self._received = 0
-        self._deadline = time.monotonic() + self._seconds
-
-    def advance(self, size: int) -> None:
-        self._received += size
-        if self._received >= unixfs.CHUNK_BYTES:
-            self._reset()
-        if time.monotonic() > self._deadline:
-            raise ContentNotFoundError(
-                f"no peer provided {self._cid} before the deadline", remedy="check that a provider is online"
-            )
-
-
-class IpfsClient:
-    """A synchronous, thread-safe client for the embedded node or a Kubo daemon.
+class IpfsClient(Blocks):
+    """A synchronous, thread-safe client for a Kubo daemon, or for a Hydra node in another process.
 
     The daemon is untrusted: CIDs of added content are computed locally, and all data read is verified.
 
     Args:
         api: A multiaddr ("/ip4/127.0.0.1/tcp/5001/http") or URL ("http://[USER:PASSWORD@]127.0.0.1:5001").
-        timeout: Seconds allowed without progress, so a transfer of any size completes while data keeps arriving.
-            Fetched blocks stay in the store, so repeating a call resumes it. A method's `timeout` overrides it.
-        store: The embedded node's store, if the node runs in this process. Single blocks are then read from the store
-            directly. A sandbox reads a model block by block, and a request takes far longer than the read.
+        timeout: See `Blocks`.
 
     Raises:
         StorageUnavailableError: From any request, if the local node is unreachable or too slow.
         ContentNotFoundError: From any request, if the local node works but no peer provided the content.
     """
 
-    def __init__(self, api: str, *, timeout: float = DEFAULT_TIMEOUT, store: BlockStore | None = None) -> None:
-        self._store = store
+    def __init__(self, api: str, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         self.api = _multiaddr(api)  # without the password, so that errors can show it
         self._given = api
         self.timeout = timeout
@@ -114,37 +72,6 @@ class IpfsClient:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    # Content
-
-    def add(self, content: bytes | Path | Iterable[memoryview], *, pin: bool = True) -> Cid:
-        """Store a file or a directory durably in IPFS, and return its root CID.
-
-        Args:
-            content: Bytes, the path of a file or directory, or chunks of a file to stream one at a time.
-            pin: Whether to protect the content from garbage collection.
-        """
-        leaves: dict[Cid, bytes] = {}
-
-        def flush() -> None:
-            if leaves:
-                self.put_blocks(Multicodec.RAW, leaves)
-                leaves.clear()
-
-        def put(cid: Cid, block: bytes) -> None:
-            if cid.codec is not Multicodec.RAW:
-                flush()  # a sandbox may link only to blocks that it has already written
-                self.put_block(cid, block)
-                return
-            leaves[cid] = block
-            if len(leaves) == _BLOCKS_PER_REQUEST:
-                flush()
-
-        root = _split_into_blocks(content, put)
-        flush()
-        if pin:
-            self.pin(root)
-        return root
-
     def add_by_daemon(self, path: Path) -> Cid:
         """Have a Kubo daemon store and pin a file or folder, as `ipfs add -r --cid-version=1` does, and return its CID.
 
@@ -154,91 +81,6 @@ class IpfsClient:
         with self._connection(f"add {path}") as kubo:
             added = kubo.add(path, recursive=True, pattern=_NOT_HIDDEN, cid_version=1, raw_leaves=True, **options)
         return Cid.parse((added[-1] if isinstance(added, list) else added)["Hash"])
-
-    def cat(self, cid: Cid, max_bytes: int = DEFAULT_MAX_BYTES, *, timeout: float | None = None) -> bytes:
-        """Return the verified contents of the UnixFS file `cid`.
-
-        Missing blocks are fetched one after another. To download a large file from several peers at once, `pin` it
-        first.
-
-        Raises:
-            TooLargeError: The file exceeds `max_bytes`.
-            MalformedNodeError: `cid` is not a valid UnixFS file.
-            CorruptBlockError: The node returned data that does not match the CID.
-        """
-        content = io.BytesIO()
-        content.writelines(self.chunks(cid, max_bytes, timeout=timeout))
-        return content.getvalue()
-
-    def chunks(
-        self, cid: Cid, max_bytes: int, *, timeout: float | None = None, get: Callable[[Cid], bytes] | None = None
-    ) -> Iterator[bytes]:
-        """Yield the verified contents of the UnixFS file `cid`, block by block. Raises as `cat` does.
-
-        The blocks come from `get`, if that is given, and otherwise from the method `block`.
-        """
-        # Kubo's own `cat` returns only the content, which cannot be verified without knowing how it was chunked.
-        walk = unixfs.FileWalk(cid, max_bytes)
-        timer = _StallTimer(cid, self._seconds(timeout))
-        while walk.wanted is not None:
-            chunk = walk.feed(get(walk.wanted) if get else self.block(walk.wanted, timeout=timeout))
-            timer.advance(len(chunk))
-            yield chunk
-
-    def ls(self, cid: Cid, max_entries: int = unixfs.MAX_LINKS) -> list[DirectoryEntry]:
-        """Return a directory's entries in name order, or an empty list for a file. Raises as `cat` does."""
-        if cid.codec is not Multicodec.DAG_PB:
-            return []
-        node = unixfs.read_node(cid, self.block(cid))
-        if node.kind is not UnixfsKind.DIRECTORY:
-            return []
-        if len(node.links) > max_entries:
-            raise TooLargeError(f"{cid} has {len(node.links):,} entries", expected=f"at most {max_entries:,}")
-        entries = []
-        allowance = MAX_LISTING_BYTES
-        timer = _StallTimer(cid, self.timeout)
-        for link in node.links:
-            if link.cid.codec is not Multicodec.DAG_PB:
-                entries.append(DirectoryEntry(link.name, link.cid, link.total_size, UnixfsKind.FILE))
-                continue
-            block = self.block(link.cid)
-            timer.advance(len(block))
-            allowance -= len(block)
-            if allowance < 0:
-                raise TooLargeError(
-                    f"the entries of {cid} are too large", expected=f"at most {MAX_LISTING_BYTES} bytes"
-                )
-            child = unixfs.read_node(link.cid, block)
-            entries.append(DirectoryEntry(link.name, link.cid, child.size, child.kind))
-        return entries
-
-    # Blocks and nodes
-
-    def put_node(self, node: dag.Node, *, pin: bool = True) -> Cid:
-        """Store a dag-cbor node of at most 2 MiB and return its CID. `Cid` values become links."""
-        data = dag.encode(node)
-        if len(data) > MAX_BLOCK_BYTES:
-            raise TooLargeError(f"node of {len(data)} bytes is too large", expected=f"at most {MAX_BLOCK_BYTES}")
-        return self.put_block(Cid.of(Multicodec.DAG_CBOR, data), data, pin=pin)
-
-    def put_large_node(self, node: Mapping[str, dag.Node], *, keep: Collection[str] = (), pin: bool = True) -> Cid:
-        """Store a dag-cbor map that may exceed one block, and return its root's CID. `large_nodes.read` reads it.
-
-        Long lists are moved to further blocks, except those under the keys in `keep`.
-        """
-        return self.put_node(large_nodes.split(node, partial(self.put_node, pin=False), keep), pin=pin)
-
-    def get_node(self, cid: Cid, *, timeout: float | None = None) -> dag.Node:
-        """Fetch the dag-cbor document `cid`, and return it decoded. Raises CorruptBlockError or MalformedNodeError."""
-        return decode_node(cid, self.block(cid, timeout=timeout))[0]
-
-    def put_block(self, cid: Cid, data: bytes, *, pin: bool = False) -> Cid:
-        """Store a block and return its CID. Raises CorruptBlockError if `data` does not match `cid`."""
-        cid.verify(data)
-        self.put_blocks(cid.codec, {cid: data})
-        if pin:
-            self.pin(cid)
-        return cid
 
     def put_blocks(self, codec: Multicodec, blocks: dict[Cid, bytes]) -> None:
         """Store several blocks of one codec in one request, without pinning them."""
@@ -256,10 +98,6 @@ class IpfsClient:
 
         Raises CorruptBlockError if they are false.
         """
-        if self._store is not None:
-            # The store verifies the block, so this shortcut is as safe as a request.
-            with suppress(StorageError, OSError):  # the node then fetches the block, or reports the failure
-                return self._store.get(cid)
         deadline = time.monotonic() + self._seconds(timeout)
         options = self._options(timeout)
         received = bytearray()
@@ -282,7 +120,7 @@ class IpfsClient:
         The embedded node raises TooLargeError if the distinct blocks exceed `max_bytes`, or are too many for their
         size, however many of them it had before. With `max_bytes` 0, there is no limit.
         """
-        timer = _StallTimer(cid, self._seconds(timeout))
+        timer = StallTimer(cid, self._seconds(timeout))
         options = self._options(timeout, {"progress": "true", "max-bytes": str(max_bytes)}, streamed=True)
         pinned = False
         blocks = 0
@@ -314,9 +152,6 @@ class IpfsClient:
             return str(kubo.version(**self._options())["Version"])
 
     # Calls
-
-    def _seconds(self, timeout: float | None) -> float:
-        return self.timeout if timeout is None else timeout
 
     def _options(
         self, timeout: float | None = None, query: dict[str, str] | None = None, *, streamed: bool = False
@@ -364,20 +199,6 @@ def check_api_address(api: str) -> str:
         except ValueError as error:
             raise ipfs_errors.AddressError(api) from error
     return address
-
-
-def _split_into_blocks(content: bytes | Path | Iterable[memoryview], put: unixfs.Put) -> Cid:
-    if isinstance(content, Path):
-        try:
-            return import_tree(content, put).cid
-        except OSError as error:
-            reason = error.strerror or error
-            raise StorageError(f"{content} cannot be read ({reason})", remedy="check the path") from error
-    writer = unixfs.FileWriter(put)
-    chunks = [memoryview(content)] if isinstance(content, bytes) else content
-    for chunk in chunks:
-        writer.write(chunk)
-    return writer.finish().cid
 
 
 @contextmanager

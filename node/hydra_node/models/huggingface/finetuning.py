@@ -22,7 +22,7 @@ from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.models import phones
 from hydra_node.models.draft import Draft, explain_unsupported_model
 from hydra_node.models.estimates import ESTIMATE_OPERATIONS, SampleCounts
@@ -50,7 +50,7 @@ _CHECKED_ROWS = 8
 
 
 def draft(
-    ipfs: IpfsClient,
+    ipfs: Blocks,
     located: tuple[Path, Mapping[str, str]],
     data: sharded.DatasetReader,
     options: TrainingOptions,

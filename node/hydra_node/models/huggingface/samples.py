@@ -17,7 +17,7 @@ from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.datasets.splitting import Split, describe_split, split_dataset
 from hydra_node.errors import HydraError
 from hydra_node.events import with_progress
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.models.draft import Draft, count_trainable, store_samples
 from hydra_node.models.estimates import RowSample, SampleCounts, job_schedule
 from hydra_node.models.exported import data_terms
@@ -93,7 +93,7 @@ class StoredSamples:
 
 
 def store_rows(
-    ipfs: IpfsClient,
+    ipfs: Blocks,
     data: DatasetReader,
     preprocessor: Preprocessor,
     task: Task,

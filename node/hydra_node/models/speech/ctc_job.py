@@ -26,7 +26,7 @@ from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.columns import Row, abbreviate
 from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.events import with_progress
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.models.draft import Draft
 from hydra_node.models.exported.ctc_decoding import features_of
 from hydra_node.models.huggingface import base_model
@@ -69,7 +69,7 @@ def is_encoder(folder: Path) -> bool:
 
 
 def draft(
-    ipfs: IpfsClient,
+    ipfs: Blocks,
     located: tuple[Path, Mapping[str, str]],
     data: DatasetReader,
     options: TrainingOptions,

@@ -6,9 +6,9 @@ from hydra_node.chain.bindings.events import CampaignOpened, JobOpened
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms
 from hydra_node.chain.contracts.lifecycle import opening_event, wrong_kind
 from hydra_node.chain.events.store import EventStore
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld import large_nodes
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, MIN_ITEMS, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.scores import Scores
 
@@ -44,7 +44,7 @@ def policy_source(history: EventStore, campaign: int) -> tuple[CampaignTerms, Jo
 
 
 def download_policy(
-    ipfs: IpfsClient, terms: CampaignTerms, job: JobTerms, timeout: float | None = FETCH_TIMEOUT
+    ipfs: Blocks, terms: CampaignTerms, job: JobTerms, timeout: float | None = FETCH_TIMEOUT
 ) -> CampaignPolicy:
     """Download a campaign's policy, verify its hash, and apply the price and item limit from the chain. Blocking.
 
@@ -66,7 +66,7 @@ def download_policy(
     return policy.replace(max_items=max_items, price_wei=terms.price)
 
 
-def download_scores(ipfs: IpfsClient, evidence_cid: str, timeout: float | None = FETCH_TIMEOUT) -> Scores:
+def download_scores(ipfs: Blocks, evidence_cid: str, timeout: float | None = FETCH_TIMEOUT) -> Scores:
     """Download the validators' scoring report of a campaign, given its CID from the campaign's result. Blocking.
 
     Raises:

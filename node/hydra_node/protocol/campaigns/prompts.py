@@ -15,8 +15,8 @@ from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.errors import InvalidDataError, MalformedSubmissionError
 from hydra_node.datasets.items import Cells, Item
 from hydra_node.datasets.splitting import MIN_SENTENCES, is_test_sentence
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, PostedPrompts
 from hydra_node.protocol.campaigns.row_view import RowView
@@ -112,7 +112,7 @@ class Prompts:
         except InvalidDataError:
             return None
 
-    def publish(self, ipfs: IpfsClient) -> PostedPrompts:
+    def publish(self, ipfs: Blocks) -> PostedPrompts:
         """Store and pin the prompts on IPFS, and return the entry for them in a campaign's policy. Blocking."""
         return PostedPrompts(columns=self.names, cid=str(ipfs.add(items.pack(self.posted))), count=len(self))
 
@@ -131,7 +131,7 @@ def hash_of(prompt: Item) -> str:
     return hashlib.sha256(prompt).hexdigest()
 
 
-def download_prompts(ipfs: IpfsClient, policy: CampaignPolicy, timeout: float | None = FETCH_TIMEOUT) -> Prompts:
+def download_prompts(ipfs: Blocks, policy: CampaignPolicy, timeout: float | None = FETCH_TIMEOUT) -> Prompts:
     """Download the prompts of a campaign, whose `policy` must have some. Blocking.
 
     The values of a prompt are checked only when `Prompts.row` reads them. Validators check all prompts, in a sandbox.

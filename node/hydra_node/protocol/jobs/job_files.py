@@ -21,12 +21,12 @@ from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, max_stored_bytes, program_files
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published
 from hydra_node.errors import HydraError
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld import dag, large_nodes
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of, require_unixfs
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.system.terminal import pluralize
@@ -68,7 +68,7 @@ class TrainingJob:
     validation: SampleSource
 
 
-def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
+def pin_inputs(ipfs: Blocks, spec: TrainingSpec, tag: str = "") -> None:
     """Download a training job's dataset and program, and keep them from garbage collection. Blocking.
 
     Neither may take much more space than it declares, since callers check their limits and their disk against that
@@ -92,7 +92,7 @@ def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
     pin_program(ipfs, spec, tag)
 
 
-def pin_program(ipfs: IpfsClient, spec: TrainingSpec, tag: str) -> None:
+def pin_program(ipfs: Blocks, spec: TrainingSpec, tag: str) -> None:
     """Download a job's program (its graphs and initial weights) and pin it like `pin_inputs`. Blocking.
 
     Raises:
@@ -102,7 +102,7 @@ def pin_program(ipfs: IpfsClient, spec: TrainingSpec, tag: str) -> None:
     pin(ipfs, Cid.parse(spec.program), max_stored_bytes(program_bytes), tag, "program")
 
 
-def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None:
+def pin(ipfs: Blocks, cid: Cid, max_bytes: int, tag: str, name: str) -> None:
     """Download a file or directory of at most `max_bytes`, and keep it from garbage collection. Blocking.
 
     It is kept by the tag `{tag}/{name}`, or by a plain pin if `tag` is empty.
@@ -113,7 +113,7 @@ def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None
     _pin_checked(ipfs, require_unixfs(cid), max_bytes, tag, name)
 
 
-def pin_result(ipfs: IpfsClient, cid: Cid, tag: str) -> None:
+def pin_result(ipfs: Blocks, cid: Cid, tag: str) -> None:
     """Download the document behind a job's result, and keep it by the tag `{tag}/{cid}`. Blocking.
 
     Raises:
@@ -125,7 +125,7 @@ def pin_result(ipfs: IpfsClient, cid: Cid, tag: str) -> None:
     _pin_checked(ipfs, cid, MAX_BLOCK_BYTES + document.part_bytes, tag, str(cid))
 
 
-def _pin_checked(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None:
+def _pin_checked(ipfs: Blocks, cid: Cid, max_bytes: int, tag: str, name: str) -> None:
     if tag:
         node = tags.node(f"{tag}/{name}", cid)
         cid = ipfs.put_node(node, pin=False)
@@ -142,9 +142,7 @@ def swarm_id(client: ChainClient, job_id: int, launch: int) -> bytes:
     return hashlib.sha256(name.encode()).digest()
 
 
-def load_spec(
-    client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = ""
-) -> tuple[TrainingSpec, TrainingTerms]:
+def load_spec(client: ChainClient, ipfs: Blocks, job_id: int, *, tag: str = "") -> tuple[TrainingSpec, TrainingTerms]:
     """Download a training job's spec, check it against the job's terms on chain, and return both. Blocking.
 
     The spec is pinned, by the tag `{tag}/spec` if `tag` is given.
@@ -179,7 +177,7 @@ class NoModelError(HydraError):
     """A training job has no certified model to download, because it is still running or has ended without one."""
 
 
-async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Cid:
+async def final_checkpoint(client: ChainClient, ipfs: Blocks, job_id: int) -> Cid:
     """Return the CID of the trained parameters that validators certified at the end of a job.
 
     Raises:
@@ -206,7 +204,7 @@ async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -
     )
 
 
-async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -> Cid:
+async def pin_model(client: ChainClient, ipfs: Blocks, job_id: int, *, tag: str = "") -> Cid:
     """Download and pin all that is needed to export a job's trained model: its result, spec, program and checkpoint.
 
     The call is idempotent, and needs no peers once it has succeeded. The files are kept by tags below `{tag}/`, by

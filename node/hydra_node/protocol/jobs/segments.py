@@ -20,11 +20,11 @@ from hydra_node.allreduce.reduction import find_unsigned_owners
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import hash_slice
 from hydra_node.errors import HydraError, RefusedInputError
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import INVALID_CONTENT, StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
-from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.identity import verify
 from hydra_node.protocol.jobs.certified_head import Certification
 from hydra_node.protocol.learning_curve import StepMetrics, to_fixed
@@ -185,7 +185,7 @@ def segment_limit(certification: Certification) -> int:
     return (certification.certificate.step - certification.first_step) * MAX_STEP_BYTES
 
 
-def fetch_segment(ipfs: IpfsClient, certification: Certification, timeout: float | None = None) -> list[SignedStep]:
+def fetch_segment(ipfs: Blocks, certification: Certification, timeout: float | None = None) -> list[SignedStep]:
     """Download the signed steps that a certificate covers. Their signatures are not checked here. Blocking.
 
     Raises:
@@ -202,7 +202,7 @@ def fetch_segment(ipfs: IpfsClient, certification: Certification, timeout: float
     return steps
 
 
-def certified_samples(ipfs: IpfsClient, certifications: Iterable[Certification]) -> Counter[str]:
+def certified_samples(ipfs: Blocks, certifications: Iterable[Certification]) -> Counter[str]:
     """Download certified steps, and count the samples that each trainer processed in them, by peer ID. Blocking.
 
     Signatures are not checked. Raises the errors of `fetch_segment`.
@@ -214,7 +214,7 @@ def certified_samples(ipfs: IpfsClient, certifications: Iterable[Certification])
     return samples
 
 
-def store_evidence(ipfs: IpfsClient, parts: Sequence[memoryview], tag: str) -> str:
+def store_evidence(ipfs: Blocks, parts: Sequence[memoryview], tag: str) -> str:
     """Store a file of certified steps or of an accusation on IPFS, and return its CID. Blocking.
 
     The file consists of `parts`, and is kept from garbage collection by the tag `{tag}/{cid}`.
@@ -232,7 +232,7 @@ def store_evidence(ipfs: IpfsClient, parts: Sequence[memoryview], tag: str) -> s
         return store()
 
 
-def read_evidence(ipfs: IpfsClient, cid: str, limit: int, timeout: float | None = None) -> bytes:
+def read_evidence(ipfs: Blocks, cid: str, limit: int, timeout: float | None = None) -> bytes:
     """Download a file of certified steps or of an accusation, which an untrusted party named on chain. Blocking.
 
     Raises:

@@ -10,10 +10,10 @@ from sklearn.datasets import load_iris
 
 from harness.offline import offline_ipfs
 from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions
+from hydra_node.campaigns import data_sources
 from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.roles.sponsor.campaigns import data_sources
 from tests.support.ipfs.kubo import Kubo, needs_kubo
 
 pytestmark = [pytest.mark.slow, needs_kubo]
@@ -41,26 +41,26 @@ def test_a_file_is_fetched_from_kubo(kubo: Kubo, tmp_path: Path, options: tuple[
     storage = client_in(tmp_path, kubo).storage
     storage.fetch(str(cid))
     assert [each.cid for each in storage.contents()] == [str(cid)]
-    with offline_ipfs(tmp_path / "node") as ipfs:
-        assert ipfs.cat(cid) == (tmp_path / "file").read_bytes()
+    ipfs = offline_ipfs(tmp_path / "node")
+    assert ipfs.cat(cid) == (tmp_path / "file").read_bytes()
 
 
 def test_a_published_dataset_is_read_through_kubo(kubo: Kubo, tmp_path: Path) -> None:
     for number in range(80):
         (folder := tmp_path / "photos" / ("cat", "dog")[number % 2]).mkdir(parents=True, exist_ok=True)
         Image.new("L", (8, 8), number).save(folder / f"{number}.png")
-    with offline_ipfs(tmp_path / "writer" / "node") as ipfs:
-        dataset = importing.create(ipfs, str(tmp_path / "photos"), ReadOptions(), license_name="none", report=print)
+    ipfs = offline_ipfs(tmp_path / "writer" / "node")
+    dataset = importing.create(ipfs, str(tmp_path / "photos"), ReadOptions(), license_name="none", report=print)
     client_in(tmp_path / "writer", kubo).storage.publish(str(dataset))
     client_in(tmp_path / "reader", kubo).storage.fetch(str(dataset))
-    with offline_ipfs(tmp_path / "reader" / "node") as ipfs:
-        assert len(list(sharded.open_dataset(ipfs, dataset))) == 80
+    ipfs = offline_ipfs(tmp_path / "reader" / "node")
+    assert len(list(sharded.open_dataset(ipfs, dataset))) == 80
 
 
 @pytest.mark.smoke
 def test_only_what_the_user_publishes_reaches_kubo(kubo: Kubo, tmp_path: Path) -> None:
-    with offline_ipfs(tmp_path / "node") as ipfs:
-        private, public = ipfs.add(b"private"), ipfs.add(b"public")
+    ipfs = offline_ipfs(tmp_path / "node")
+    private, public = ipfs.add(b"private"), ipfs.add(b"public")
     client_in(tmp_path, kubo).storage.publish(str(public))
     assert str(private) not in kubo.run("refs", "local")
     kubo.run("repo", "gc", "-q")

@@ -12,6 +12,8 @@ from unittest.mock import MagicMock
 import pytest
 from typer.testing import CliRunner
 
+from hydra_node.campaigns.contributing.status import submission_state
+from hydra_node.campaigns.follow import follow
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import TrainingOpened
 from hydra_node.chain.bindings.structs import Result
@@ -21,11 +23,9 @@ from hydra_node.chain.enums import Kind, SubmissionState
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.main import app
+from hydra_node.escrow import sponsoring
+from hydra_node.funds import account
 from hydra_node.protocol.jobs import registration
-from hydra_node.roles.contributor.status import submission_state
-from hydra_node.roles.participant import account
-from hydra_node.roles.sponsor import escrow
-from hydra_node.roles.sponsor.campaigns.follow import follow
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import quote
 from tests.support.events import FakeHistory, make_event
@@ -57,7 +57,7 @@ def test_interrupted_sponsor_gets_resume_hint(
             reached.set()
             await asyncio.Event().wait()
 
-        monkeypatch.setattr(escrow, "wait_for_committee", wait_for_committee)
+        monkeypatch.setattr(sponsoring, "wait_for_committee", wait_for_committee)
         session = MagicMock()
         session.signer.escrow.job(7).kind = Kind.CAMPAIGN
         session.signer.escrow.job(7).ended_at = 0
@@ -80,7 +80,7 @@ def test_interrupted_sponsor_gets_resume_hint(
 def test_the_hint_to_resume_a_job_keeps_the_place_for_its_model(tmp_path) -> None:
     events: list = []
     client = SimpleNamespace(command="hydra-node {}".format)
-    with pytest.raises(asyncio.CancelledError), escrow.hint_at_resuming(client, 7, events.append, tmp_path / "a b"):
+    with pytest.raises(asyncio.CancelledError), sponsoring.hint_at_resuming(client, 7, events.append, tmp_path / "a b"):
         raise asyncio.CancelledError
     assert events[0].message.splitlines() == [
         "resume with: hydra-node job wait 7",

@@ -17,7 +17,7 @@ from hydra_node.cli.console.job_file import MAX_FILE_BYTES
 from hydra_node.cli.console.typer_adapter import Commands
 from hydra_node.cli.main import app as node
 from hydra_node.errors import HydraError
-from hydra_node.roles.sponsor.jobs.create import job_key
+from hydra_node.jobs.create import job_key
 from tests.support.paths import ROOT
 from tests.unit.cli.console.test_request import CREATE, key, made_of
 
@@ -66,7 +66,7 @@ def test_a_key_that_is_typed_as_a_flag_is_explained(key: str) -> None:
 
 def test_a_remedy_names_the_key_and_a_value_that_can_be_pasted() -> None:
     refusal = HydraError("there is one row", remedy="pass --validation-split 0, or --steps 1")
-    with patch("hydra_node.roles.sponsor.jobs.create.create_job", side_effect=refusal):
+    with patch("hydra_node.jobs.create.create_job", side_effect=refusal):
         error = CliRunner().invoke(node, "job create --data=a").exception
     assert str(error) == (
         "there is one row; pass `validation-split=0`, or --steps 1; "

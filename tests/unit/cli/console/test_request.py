@@ -8,10 +8,10 @@ from typer.testing import CliRunner
 
 from examples.demo.cluster import with_keys
 from hydra_node import Client, JobRequest, PaymentOptions, ReadOptions, TrainingOptions
+from hydra_node.campaigns.data_sources import as_list
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.cli.main import app as node
-from hydra_node.roles.sponsor.campaigns.data_sources import as_list
-from hydra_node.roles.sponsor.jobs.create import job_key
+from hydra_node.jobs.create import job_key
 from tests.unit.cli.commands.test_help import COMMANDS
 
 CREATE = dict(COMMANDS)["hydra-node", "job", "create"]

@@ -10,7 +10,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import Link, encode_dag_pb
 from hydra_node.ipfs.kubo import bridge
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.participant import kubo as ipfs_sources
+from hydra_node.storage import kubo as ipfs_sources
 
 FOLDER, SYMLINK = b"\x08\x01", encode_dag_pb([], b"\x08\x04\x12\x09train.csv")
 

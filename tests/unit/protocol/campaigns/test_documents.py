@@ -7,6 +7,7 @@ from unittest.mock import MagicMock
 import numpy as np
 import pytest
 
+from hydra_node.campaigns.contributing.admission import Admission, find_admission
 from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings.events import CampaignOpened, Committed, JobUpdated, Revealed
@@ -18,7 +19,6 @@ from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.documents import download_policy
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError, PostedPrompts
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
-from hydra_node.roles.contributor.admission import Admission, find_admission
 from tests.support.events import FakeHistory
 from tests.support.items import array_view
 from tests.support.submissions import prepare

@@ -8,6 +8,8 @@ from PIL import Image
 
 from harness.lots import to_items
 from hydra_node import CampaignRequest, HydraError
+from hydra_node.campaigns.contributing.workflow import read_items
+from hydra_node.campaigns.prompts import read_prompts
 from hydra_node.datasets import audio
 from hydra_node.datasets.items import Cells
 from hydra_node.datasets.readers import ReadOptions
@@ -15,8 +17,6 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
-from hydra_node.roles.contributor.workflow import read_items
-from hydra_node.roles.sponsor.campaigns.prompts import read_prompts
 from tests.support.csv_files import write_rows
 from tests.support.recordings import tone
 

@@ -3,6 +3,7 @@
 import pytest
 
 from harness.lots import to_items
+from hydra_node.campaigns.reference import note_wants
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import HydraError
@@ -10,7 +11,6 @@ from hydra_node.protocol.campaigns.coverage import describe_groups
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from hydra_node.protocol.campaigns.wanted_groups import find_groups, parse_wants
-from hydra_node.roles.sponsor.campaigns.reference import note_wants
 from tests.support.ipfs.datasets import picture, write_files
 
 TABLE = {"a.csv": 'age,sex,home,label\n70,F,Peru,>50K\n65,F,"Korea, South",<=50K\n0.1,M,Peru,<=50K\n,,,>50K\n'}

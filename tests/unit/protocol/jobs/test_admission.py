@@ -30,7 +30,7 @@ from hydra_node.protocol.jobs.registration import (
     verify_binding,
 )
 from hydra_node.protocol.jobs.seats import candidates
-from hydra_node.roles.trainer.agent import FORMATION_SECONDS
+from hydra_node.trainer.agent import FORMATION_SECONDS
 from tests.support.events import FakeHistory, make_event
 
 CHAIN, REGISTRY = 1337, "0x" + "aB" * 20

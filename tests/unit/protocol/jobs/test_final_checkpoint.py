@@ -8,10 +8,10 @@ import pytest
 from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.jobs.model_card import describe_coverage
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.certified_head import Certification
 from hydra_node.protocol.jobs.job_files import NoModelError, audit_warnings, final_checkpoint
-from hydra_node.roles.sponsor.jobs.model_card import describe_coverage
 from tests.support.training.programs import digits_spec
 
 MODEL = cid_of(b"a model")

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from hydra_node.ipfs.kubo.sandbox_pipe import BlockService
+from hydra_node.ipfs.sandbox_pipe import BlockService
 from hydra_node.system.sandbox.confinement import SandboxGrant
 from hydra_validator.audit import job_resources
 from tests.support.validator.recorded_job import RecordedJob, recorded_job

@@ -9,10 +9,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 from hydra_node.chain.finality import HOSTED_CHAIN
+from hydra_node.jobs.model_card import describe_coverage
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import certification_timing
 from hydra_node.protocol.jobs.certified_head import certified_head_of
-from hydra_node.roles.sponsor.jobs.model_card import describe_coverage
 from hydra_node.runner.journal import JournalStatus, PeerActivity
 from hydra_validator.audit import member
 from hydra_validator.audit.backlog import Backlog, ReplaySampler, StepWork

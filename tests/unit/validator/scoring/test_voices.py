@@ -7,10 +7,10 @@ import pytest
 
 from harness import voices
 from harness.voices import VIEW, Utterance
+from hydra_node.campaigns import reference
+from hydra_node.campaigns.request import CampaignRequest
 from hydra_node.datasets import audio
 from hydra_node.protocol.scoring_models.catalog import SPEECH_ENCODER, ScoringModels, require_trusted
-from hydra_node.roles.sponsor.campaigns import reference
-from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_validator.scoring import rule
 from hydra_validator.scoring.feature_store import FeatureStore
 from hydra_validator.scoring.item_scorer import SmallReferenceScorer

@@ -9,7 +9,7 @@ from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.options import reject_conflicts
 from hydra_node.client.client import Client
 from hydra_node.errors import InvalidOptionError
-from hydra_node.roles.sponsor.jobs.request import JobRequest
+from hydra_node.jobs.request import JobRequest
 
 _DATA = ("data", "test", "group_by", "label", "text", "tier", "drop", "scale", "personal_data")
 _TRAINING = ("model", "epochs", "steps", "batch", "lora", "quick", "seed", "early_stopping", "details")

@@ -15,11 +15,11 @@ from hydra_node.client.client import Client
 from hydra_node.client.jobs import Job
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.escrow.listing import UNAVAILABLE, kind_of
+from hydra_node.escrow.status import CampaignStatus, JobStatus
+from hydra_node.jobs.stopped import stopped_by_own_host
 from hydra_node.protocol.campaigns.coverage import Coverage
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.roles.participant.listing import UNAVAILABLE, kind_of
-from hydra_node.roles.participant.status import CampaignStatus, JobStatus
-from hydra_node.roles.sponsor.jobs.stopped import stopped_by_own_host
 from hydra_node.session.session import Session
 
 if TYPE_CHECKING:

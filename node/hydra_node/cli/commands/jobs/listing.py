@@ -4,7 +4,7 @@ from hydra_node.chain.enums import Kind
 from hydra_node.cli.console.hosted_fields import simplify_if_hosted
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
-from hydra_node.roles.participant.listing import list_jobs
+from hydra_node.escrow.listing import list_jobs
 
 
 def list_(client: Client, output: Output) -> None:

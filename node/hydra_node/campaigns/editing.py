@@ -1,0 +1,169 @@
+"""List, add, correct and retire the sentences of a host's collection. None of this needs a chain or a running host.
+
+A sentence is known by its index, and never changes. Correcting one retires it and adds another, so a recording that a
+phone sends days later still gets the words that its speaker saw.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from hydra_node.campaigns.sentences import SentenceFinding, is_too_long, screen_sentences
+from hydra_node.collection.entries import Decided, Decision, Entry, PromptsChanged
+from hydra_node.collection.folder import Collection
+from hydra_node.collection.state import CollectionState, Upload
+from hydra_node.datasets import audio, items
+from hydra_node.datasets.campaign_manifest import Correction
+from hydra_node.datasets.columns import Column, abbreviate
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.errors import HydraError
+from hydra_node.session.session import Session
+
+DEFAULT_DAYS = 7
+"""How long a reopened collection takes uploads."""
+
+
+@dataclass(frozen=True, slots=True)
+class Sentence:
+    """A sentence that a collection asks people to read, or a question that it asks them to answer.
+
+    Attributes:
+        index: Identifies the sentence for good.
+        text: Its words.
+        recordings: How many items answer it, apart from the withdrawn ones.
+        is_retired: Whether it is no longer offered, as after its correction.
+    """
+
+    index: int
+    text: str
+    recordings: int
+    is_retired: bool
+
+
+def has_sentences(collection: Collection) -> bool:
+    """Return whether a collection's prompts are single texts, which the functions of this module can change."""
+    return [each.kind for each in collection.prompt_columns] == ["text"] and bool(collection.state.prompts)
+
+
+def list_sentences(collection: Collection) -> list[Sentence]:
+    """Return all sentences that a collection has ever offered, by their index."""
+    name, state = _column(collection).name, collection.state
+    counts = Counter({index: len(people) for index, people in state.answers().items()})
+    return [Sentence(at, row[name], counts[at], at in state.retired) for at, row in enumerate(state.prompts) if row]
+
+
+def add_sentences(session: Session, collection: Collection, source: Sequence[str] | Path, options: ReadOptions) -> int:
+    """Offer further sentences, which are typed or in a file as for `--prompts`, and return how many of them are new.
+
+    Blank ones are skipped. Those that are there already, or cannot be read aloud in time, are named and left out.
+
+    Raises:
+        InvalidDataError: None of them can be used.
+    """
+    from hydra_node.campaigns.prompts import open_prompts
+    from hydra_node.protocol.campaigns.row_view import RowView
+
+    column = _column(collection)
+    if isinstance(source, Path):
+        examples = collection.read_intact(collection.state.examples.rows if collection.state.examples else ())
+        read = open_prompts(session, str(source), options, RowView(collection.terms.columns), [*filter(None, examples)])
+        source = [read.row(index)[column.name] for index in range(len(read))]
+    texts = [each.strip() for each in source if each.strip()]
+    faults = _find_faults(collection, texts)
+    for fault, count in Counter(filter(None, faults)).items():
+        example = abbreviate([texts[faults.index(fault)]])
+        session.note(f"left out sentences that {fault} ({count:,}), such as {example}")
+    usable = [text for text, fault in zip(texts, faults, strict=True) if not fault]
+    if not usable and SentenceFinding.COPY not in faults:
+        raise InvalidDataError(f"all of these sentences {next(iter(faults), 'are blank')}", remedy="write others")
+    return len(collection.change_prompts([items.encode([column], {column.name: each}) for each in usable]))
+
+
+def correct_sentence(collection: Collection, index: int, text: str, *, apply_to_recordings: bool) -> int:
+    """Offer `text` in place of the sentence with this index, and return its own index.
+
+    With `apply_to_recordings`, the items that answer the old sentence so far get the new one as a correction.
+    """
+    column = _column(collection)
+    _check_indices(collection, [index])
+    text = text.strip()
+    [fault] = _find_faults(collection, [text], replaced=index)
+    if fault and fault != SentenceFinding.COPY:  # two sentences may become one
+        raise InvalidDataError(f"the collection takes no sentences that {fault}", remedy="write another")
+    [corrected] = collection.change_prompts([items.encode([column], {column.name: text})], retired=[index])
+
+    def corrections(state: CollectionState) -> list[Entry]:
+        changed = (_corrected(state, each, index, column.name, text) for each in collection.uploads())
+        return [each for each in changed if each]
+
+    if apply_to_recordings:
+        collection.record(corrections)
+    return corrected
+
+
+def retire_sentences(collection: Collection, indices: Iterable[int]) -> None:
+    """Stop offering the sentences with these indices. Their recordings stay, and phones can still send theirs."""
+    collection.change_prompts(retired=_check_indices(collection, indices))
+
+
+def restore_sentences(collection: Collection, indices: Iterable[int]) -> None:
+    """Offer the retired sentences with these indices again."""
+    wanted = _check_indices(collection, indices)
+    collection.record(lambda state: [PromptsChanged(restored=tuple(wanted))] if state.retired & {*wanted} else [])
+
+
+def _column(collection: Collection) -> Column:
+    if not has_sentences(collection):
+        raise HydraError(f"collection {collection.number} has no sentences", remedy="see: hydra-node collection list")
+    return collection.prompt_columns[0]
+
+
+def _check_indices(collection: Collection, indices: Iterable[int]) -> list[int]:
+    chosen = sorted(set(map(int, indices)))
+    for index in chosen:
+        if not 0 <= index < len(collection.state.prompts):
+            remedy = f"see: hydra-node collection sentences {collection.number}"
+            raise HydraError(f"collection {collection.number} has no sentence {index}", remedy=remedy)
+    return chosen
+
+
+def _find_faults(collection: Collection, texts: Sequence[str], replaced: int | None = None) -> list[str]:
+    """Return why each text cannot join a collection's sentences, in words that follow "sentences that", or ""."""
+    column = collection.prompt_columns[0]
+    offered = [each.text for each in list_sentences(collection) if not each.is_retired and each.index != replaced]
+    limits = [each.shape[0] / audio.SAMPLE_RATE for each in collection.terms.columns if each.kind == "audio"]
+    seconds = limits[0] if limits and column.role == "completion" else None
+    findings = screen_sentences([*offered, *texts])[len(offered) :]
+
+    def fault(text: str, finding: SentenceFinding | None) -> str:
+        if len(text.encode()) > column.shape[0]:
+            return f"have more than {column.shape[0]:,} bytes"
+        if finding in (SentenceFinding.NO_LETTERS, SentenceFinding.COPY):
+            return finding
+        return f"take a slow reader more than {seconds:g} s" if seconds and is_too_long(text, seconds) else ""
+
+    return list(map(fault, texts, findings, strict=True))
+
+
+def _corrected(state: CollectionState, upload: Upload, index: int, column: str, text: str) -> Decided | None:
+    """Return an upload's decisions with `text` for each answer to a sentence, or None if it has no such answer.
+
+    An item that has its own correction keeps that, since somebody has listened to it.
+    """
+    decided = upload.decided or Decided(upload=upload.number)
+    decisions = {each.item: each for each in decided.items}
+    prompt = state.prompts[index]
+    assert prompt is not None
+    for item, row in enumerate(upload.rows):
+        decision = decisions.get(item, Decision(item))
+        others = [each for each in decision.corrections if each.column != column]
+        shown = next((each.value for each in decision.corrections if each.column == column), row and row[column])
+        if row and shown == prompt[column]:
+            own = [Correction(column, row[column], text)] if text != row[column] else []
+            decisions[item] = replace(decision, corrections=tuple(sorted([*others, *own])))
+    changed = replace(decided, items=tuple(decisions[each] for each in sorted(decisions)))
+    return changed if changed != decided else None

@@ -1,0 +1,351 @@
+"""Follow a campaign: keep its review up to date, build a dataset from what it has accepted, and collect its refund."""
+
+import asyncio
+from functools import partial
+from typing import NamedTuple
+
+from hydra_node.campaigns import intake, rounds
+from hydra_node.campaigns.archive import archive
+from hydra_node.campaigns.exchange import exchange_votes
+from hydra_node.campaigns.snapshots import (
+    CampaignFailedError,
+    add_payloads,
+    describe_left_out,
+    read_collection,
+    store_transcribed,
+)
+from hydra_node.chain.bindings.events import JobEnded, Revealed
+from hydra_node.chain.bindings.structs import Result
+from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.rewards import RewardTree
+from hydra_node.chain.rpc import greeting
+from hydra_node.collection import transcribed
+from hydra_node.collection.folder import Collection
+from hydra_node.collection.review import indexing, marking, recording
+from hydra_node.collection.review.delivery import Delivery
+from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.review.screening import Screening
+from hydra_node.collection.review.submissions import Review, apply_review
+from hydra_node.datasets import campaign_manifest
+from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Manifest, Reference, load_reference
+from hydra_node.errors import HydraError
+from hydra_node.escrow.committee import recovery_for
+from hydra_node.escrow.sponsoring import collect_refund, hint_at_resuming, serve_inputs
+from hydra_node.events import Busy, Listener, Notice, Topic
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.networks.own_host import own_collections
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.access import require_reader
+from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.scores import Scores
+from hydra_node.protocol.claims import final_result
+from hydra_node.protocol.jobs.job_files import pin_result
+from hydra_node.protocol.settlements import explain_missing_result
+from hydra_node.session.config import Config
+from hydra_node.session.node import WalletNode
+from hydra_node.session.session import Session
+from hydra_node.storage.withdrawals import find_withdrawn, manifest_without, network_name
+from hydra_node.system import power
+from hydra_node.system.terminal import pluralize
+
+
+class _Received(NamedTuple):
+    """What a sponsor's node holds of a campaign after it has fetched the latest submissions.
+
+    `screened` has the IDs of the submissions that are stored, and whose texts have been checked for personal data.
+    `scores` has the validators' final result, and is None while the campaign is open.
+    """
+
+    policy: CampaignPolicy
+    delivery: Delivery
+    ledger: ReviewLedger
+    screened: set[int]
+    scores: Scores | None
+
+
+async def resume(session: Session, report: Listener, number: int, *, wait: bool = True) -> Cid | None:
+    """Start the sponsor's node, and call `follow` to wait for an open campaign's end and get its dataset's CID."""
+    async with WalletNode(session).shared(session.signer) as host:
+        return await follow(session, host, report, number, wait=wait)
+
+
+async def follow_collection(session: Session, report: Listener, number: int) -> Cid | None:
+    """Wait for the end of a campaign, and of any that take over its collection, and return the dataset's CID."""
+    history, collections = session.signer.history, own_collections(session.config.home, session.host_key)
+    collection = collections and collections.get(number)
+    if not collection:
+        return await resume(session, report, number)
+    await asyncio.to_thread(history.refresh)
+    while not rounds.has_nothing_to_score(collection) and (campaign := rounds.current_campaign(history, collection)):
+        dataset = await resume(session, report, campaign)
+        if campaign == collection.state.campaigns[-1]:
+            return dataset
+    return await read_collection(session, report, collection)
+
+
+async def follow(session: Session, host: Host, report: Listener, number: int, *, wait: bool) -> Cid | None:
+    """Serve a campaign's examples to validators, wait for its end, store its dataset, and collect the refund.
+
+    Returns:
+        The dataset's CID. Without `wait`, this instead returns None as soon as validators hold the examples, and leaves
+        the rest to a background node.
+    """
+    client = session.signer
+    await require_reader(host, client, number)
+    with hint_at_resuming(client, number, report), power.stay_awake():
+        recovery = await recovery_for(client, host, number, report)
+        await recovery.run(lambda: serve_inputs(session, number, report, wait=wait))
+        if not wait:
+            return None
+        dataset = await recovery.run(lambda: build_dataset(client, host, number, session.config, report))
+        report(await recovery.run(lambda: asyncio.to_thread(collect_refund, client, number)))
+        return dataset
+
+
+async def snapshot(session: Session, report: Listener, number: int) -> Cid:
+    """Store a dataset of the items that an open campaign has accepted so far and its review keeps; return its CID."""
+    client = session.signer
+    async with WalletNode(session).guest(client) as host:
+        return await _build(client, host, number, session.config, report)
+
+
+async def keep_review_current(client: ChainClient, host: Host, campaign: int, config: Config) -> None:
+    """Keep downloading a campaign's new submissions and votes into its sponsor's review, until it ends."""
+    update = partial(_receive, client, host, campaign, config, lambda _event: None)  # commands report all of it again
+    await intake.repeat_update(update, is_over=lambda: lifecycle.job_state(client.history, campaign).ended_at)
+
+
+def review(session: Session, number: int) -> Review:
+    """Download, screen and compare what a campaign has received so far, and return its sponsor's `Review` of that.
+
+    Raises:
+        HydraError: The wallet is not the campaign's sponsor, or the data is unavailable.
+    """
+    client = session.signer
+    client.history.refresh()
+    ledger = ReviewLedger.of(session.config.home, client)
+    collection = ledger.collection(number)
+    is_hosted = session.host_key is not None
+    names: dict[str, str] = client.rpc.request(greeting.NAMES) if is_hosted else {}
+    campaign = rounds.current_campaign(client.history, collection) if collection else number
+    if collection and campaign is None:  # the host has replaced the chain that knew it
+        delivery = Delivery.of(collection, client.address, WalletNode(session).folder)
+        ledger.add_delivery(delivery)
+        _keep_in_step(ledger, collection, client.history)
+        session.run(lambda report: Screening(delivery, ledger, session.config.moderation, report).run())
+        return Review(delivery, ledger, names, is_hosted)
+    assert campaign is not None
+    if client.escrow.job(campaign).sponsor != client.address:
+        raise HydraError(f"only its sponsor can review campaign {number}", remedy=f"see: hydra-node job show {number}")
+
+    async def fetch(report: Listener) -> Review:
+        async with WalletNode(session).guest(client) as host:
+            received = await _receive(client, host, campaign, session.config, report)
+            policy, delivery, *_ = received
+            try:
+                await asyncio.to_thread(marking.mark_contradictions, host.ipfs, policy, delivery, ledger, report)
+            except HydraError as error:  # the marks only advise
+                report(Notice(f"WARNING: the submissions were not compared with each other: {error}", job=number))
+        return Review(received.delivery, received.ledger, names, is_hosted)
+
+    return session.run(fetch)
+
+
+async def build_dataset(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> Cid:
+    """Wait for a campaign's end, store a dataset of its examples and kept items, and return the CID.
+
+    Raises:
+        CampaignFailedError: Nothing was accepted, or the review keeps nothing.
+        ResultUnavailableError: No peer provided the scores or a submission. Calling again resumes the download.
+        HydraError: The model that finds hate speech is unavailable.
+    """
+    report(Busy(f"waiting for campaign {campaign} to close and to be scored"))
+    await lifecycle.wait_for(client, campaign, lambda job: job.ended_at, "its end")
+    return await _build(client, host, campaign, config, report)
+
+
+async def keep_data(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> None:
+    """Secure an ended campaign's data and scores: in its collection on a host, and otherwise as with `build_dataset`.
+
+    On a host, a dataset would only be a second copy, which is made when somebody asks for it.
+    """
+    if own_collections(config.home, client.rpc.host_key):
+        await _receive(client, host, campaign, config, report)
+    else:
+        await build_dataset(client, host, campaign, config, report)
+
+
+async def _build(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> Cid:
+    """Bring a campaign's review up to date, store the dataset that it leaves, and report what was left out."""
+    await asyncio.to_thread(client.history.refresh)
+    policy, delivery, ledger, screened, scores = await _receive(client, host, campaign, config, report)
+    # Withdrawn submissions are removed last, so that the manifest's `selection` does not depend on them.
+    query = "SELECT submission FROM submissions WHERE campaign = ? AND is_withdrawn"
+    submissions = screened | {
+        row["submission"] for row in await asyncio.to_thread(ledger.read, query, delivery.campaign)
+    }
+    empty = await asyncio.to_thread(_empty_manifest, client, host, policy, scores, delivery.collection)
+    manifest, left_out = await asyncio.to_thread(apply_review, ledger, delivery.campaign, submissions, empty)
+    if collection := delivery.collection:
+        manifest, disputed = transcribed.with_corrections(collection, manifest)
+        left_out += disputed
+        if transcribed.needs_own_dataset(collection):
+            return await store_transcribed(host, collection, manifest, left_out, home=config.home, report=report)
+    if not manifest.entries and not left_out:
+        raise _failure(client, campaign, "nothing was accepted")
+    reasons = describe_left_out(left_out)
+    remedy = f"to see or restore them, run: {client.command(f'campaign review {campaign}')}"
+    if client.sender is not None and client.address != delivery.sponsor:
+        remedy = "only the campaign's sponsor can restore them"
+    if not manifest.entries:
+        raise CampaignFailedError(f"all items of campaign {campaign} are left out ({reasons})", remedy=remedy)
+    manifest = await asyncio.to_thread(_without_withdrawn, client, host, campaign, manifest, report, ledger=ledger)
+    if collection:
+        manifest = await asyncio.to_thread(add_payloads, host, collection, manifest, report)
+    if left_out:
+        text = f"left out {pluralize(left_out.total(), 'item')} ({reasons}); {remedy}"
+        report(Notice(text, job=campaign))
+    marked = await asyncio.to_thread(marking.count_undecided, ledger, delivery.campaign)
+    _report_undecided(client, campaign, manifest, marked, report)
+
+    cid = await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
+    text = f"dataset {cid}: {pluralize(len(manifest), 'item')}" + (" and the reference" if manifest.reference else "")
+    if not lifecycle.job_state(client.history, campaign).ended_at:
+        text += (
+            f"; campaign {campaign} is still open, so these are only the items that are checked and accepted so far, "
+            f"and neither dropped nor withdrawn; to wait for all, first run: {client.command(f'job wait {campaign}')}"
+        )
+    report(Notice(text, Topic.DATASET_BUILT, job=campaign, details={"cid": str(cid), "items": len(manifest)}))
+    return cid
+
+
+def _report_undecided(client: ChainClient, campaign: int, manifest: Manifest, marked: int, report: Listener) -> None:
+    """Say what a dataset has that awaits the sponsor's decision: flagged items, and so many `marked` submissions."""
+    advice = f"to decide, run: {client.command(f'campaign review {campaign}')}"
+    if flagged := sum(entry.flagged for entry in manifest.entries):
+        report(Notice(f"kept {pluralize(flagged, 'item')} flagged as hate speech or a threat; {advice}", job=campaign))
+    if marked:
+        text = f"kept {pluralize(marked, 'submission')} that the review marks as contradicting; {advice}"
+        report(Notice(text, job=campaign))
+
+
+async def _receive(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> _Received:
+    """Store all that `campaign` has accepted so far, with its checks and votes, and run the advisory checks on that.
+
+    It goes by the client's last poll of the chain.
+
+    Raises:
+        CampaignFailedError: The campaign ended without a result, and this machine has no collection of it.
+        ResultUnavailableError: The campaign has ended, and no peer provided the result or a submission. Calling again
+            resumes the download.
+        HydraError: The moderation model is unavailable. The data is stored nonetheless.
+    """
+    report(Busy(f"fetching the data of campaign {campaign}"))
+    await require_reader(host, client, campaign)
+    has_ended = lifecycle.job_state(client.history, campaign).ended_at
+    result = final_result(client.history, campaign) if has_ended else None
+    ledger = await asyncio.to_thread(ReviewLedger.of, config.home, client)
+    if has_ended and result is None and not ledger.collection(campaign):
+        raise _failure(client, campaign, lifecycle.end_reason(client.history, campaign))
+    source = policy_source(client.history, campaign)
+    policy = await asyncio.to_thread(download_policy, host.ipfs, *source, timeout=None)
+    collection = None
+    if ledger.collections:
+        opening = (ledger.collections, client, host.ipfs, campaign, policy)
+        collection = await asyncio.to_thread(rounds.open_collection, *opening)
+    delivery = intake.delivery_of(client, host, campaign, policy, collection)
+    await intake.receive_checks(client, host, campaign, delivery, ledger)
+    await asyncio.to_thread(_keep_in_step, ledger, collection, client.history)
+
+    member = host.node.admission.own_entry if host.node.admission else None
+    has_listeners = member is not None and member.account == delivery.sponsor and delivery.has_recordings
+    if has_listeners and not collection and not await exchange_votes(host, ledger, campaign):
+        text = "WARNING: the host's page does not answer, so the latest votes of listeners may be missing"
+        report(Notice(text, job=campaign))
+
+    # A host that has restored a backup no longer knows the later submissions, which could then not be withdrawn.
+    revealed = {event.submission_id for event in client.history.find(Revealed, job_id=campaign)}
+    scores = None
+    with explain_missing_result(client.history, campaign, f"the data of campaign {campaign}"):
+        if result:
+            scores = await asyncio.to_thread(_store_result, host, campaign, result)
+            await asyncio.to_thread(intake.add_scores, ledger, campaign, scores)
+        await intake.store_payloads(host, delivery, ledger, revealed, report, is_final=result is not None)
+    await asyncio.to_thread(_keep_in_step, ledger, collection, client.history)
+    query = "SELECT submission FROM submissions WHERE campaign = ? AND is_stored AND NOT is_withdrawn"
+    rows = await asyncio.to_thread(ledger.read, query, delivery.campaign)
+    stored = {submission for (submission,) in rows if collection or submission in revealed}
+    await Screening(delivery, ledger, config.moderation, report).run()
+    if collection and delivery.has_texts:
+        await asyncio.to_thread(recording.record_news, ledger, collection)
+    if result and ledger.bought and client.sender and client.address == delivery.sponsor:
+        await asyncio.to_thread(archive, client, host.ipfs, ledger, delivery, policy)
+    return _Received(policy, delivery, ledger, stored, scores)
+
+
+def _keep_in_step(ledger: ReviewLedger, collection: Collection | None, history: EventStore) -> None:
+    """On a host, give the review's database what the collection's record knows, and the record what is new."""
+    if collection:
+        indexing.index(ledger, collection, rounds.running_campaigns(history, collection))
+        intake.update_doubts(ledger, collection.terms.campaign)
+        recording.record_news(ledger, collection)
+
+
+def _store_result(host: Host, campaign: int, result: Result) -> Scores:
+    """Fetch, verify and pin a campaign's final scores. Blocking."""
+    evidence = Cid.parse(result.evidence_cid)
+    document = host.ipfs.get_node(evidence)
+    RewardTree.from_document(campaign, document, result.root)
+    scores = download_scores(host.ipfs, result.evidence_cid, timeout=None)
+    pin_result(host.ipfs, evidence, "")
+    return scores
+
+
+def _without_withdrawn(
+    client: ChainClient, host: Host, campaign: int, manifest: Manifest, report: Listener, *, ledger: ReviewLedger
+) -> Manifest:
+    """Omit withdrawn submissions, also from the reference. Their data may be gone."""
+    withdrawn = find_withdrawn(client, manifest.lineage, report, ledger.collections)
+    remaining = manifest_without(host.ipfs, manifest, withdrawn)
+    if not remaining.entries:
+        raise _failure(client, campaign, "all accepted submissions were withdrawn")
+    return remaining
+
+
+def _failure(client: ChainClient, campaign: int, reason: str) -> CampaignFailedError:
+    ended = client.history.latest(JobEnded, job_id=campaign)
+    if ended is None:
+        remedy = "try again later: an item counts once it has been checked, usually a minute after it has come"
+        return CampaignFailedError(f"campaign {campaign} has no dataset yet: {reason} so far", remedy=remedy)
+    refunded = client.currency.format(ended.refund)
+    return CampaignFailedError(
+        f"campaign {campaign} has no dataset: {reason}" + client.about_money(f"; {refunded} was refunded"),
+        remedy=client.about_money(f"unless your node has collected the refund, run: {client.command('claim')}"),
+    )
+
+
+def _empty_manifest(
+    client: ChainClient, host: Host, policy: CampaignPolicy, scores: Scores | None, collection: Collection | None
+) -> Manifest:
+    """Return the manifest of a campaign's dataset with its columns, terms and examples, but without any submission."""
+    reference = None
+    if policy.reference:
+        payload = Cid.parse(policy.reference)
+        count = len(load_reference(host.ipfs, policy.columns, payload))
+        reference = Reference(payload, count, policy.reference_lineage)
+    return Manifest(
+        reference=reference,
+        columns=policy.columns,
+        license=policy.license,
+        consent=policy.consent,
+        languages=policy.languages,
+        network=collection.terms.network if collection else network_name(client),
+        rule=scores.rule if scores else "",
+        entries=(),
+        groups=scores.groups if scores else (),
+        prompted=policy.prompts.columns if policy.prompts else (),
+        wanted=tuple(f"{want} +{want.extra_percent}%"[:MAX_GROUP_NAME] for want in policy.wants),
+    )

@@ -1,0 +1,155 @@
+"""Score the models of finished jobs, or exported folders, on a test set. The test set stays on this machine."""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from hydra_node.campaigns import data_sources
+from hydra_node.chain.contracts.lifecycle import opening_event
+from hydra_node.chain.enums import Kind
+from hydra_node.datasets.audio.pseudonyms import Pseudonyms
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.errors import InvalidOptionError
+from hydra_node.escrow.listing import require_job
+from hydra_node.evaluation import outcome_text, speakers
+from hydra_node.evaluation.holdout import Holdout
+from hydra_node.evaluation.results import Outcome
+from hydra_node.events import Busy, Evaluated, Listener, Note
+from hydra_node.ipfs.blocks import Blocks
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.jobs import records
+from hydra_node.jobs.inputs import open_store, temporary_store
+from hydra_node.jobs.kept_models import KeptModel, kept_instead_of_job, model_folder
+from hydra_node.session.node import WalletNode
+from hydra_node.session.session import Session
+from hydra_node.storage.erasure import is_complete
+from hydra_node.system import extras
+
+if TYPE_CHECKING:
+    from hydra_node.jobs.candidates import ExportCandidates
+
+
+def evaluate_models(
+    session: Session,
+    models: Sequence[int | Path],
+    test: data_sources.Source | None,
+    group_by: Sequence[str],
+    options: ReadOptions,
+) -> list[Outcome]:
+    """Run models on the same test rows, report their scores by class and group, and return their outcomes.
+
+    A model is a job's ID or an exported folder. Without `test`, the rows are those that the last job has held out.
+    `Client.evaluate` describes the arguments.
+    """
+    if not models or len(set(models)) < len(models):
+        listed = ", ".join(map(str, models)) or "nothing"
+        raise InvalidOptionError(f"cannot evaluate {listed}", expected="one or more different jobs or folders")
+    kept = {each: found for each in models if isinstance(each, int) and (found := kept_instead_of_job(session, each))}
+    numbers = [each for each in models if isinstance(each, int) and each not in kept]
+    for number in numbers:
+        require_job(session.reader, number, Kind.TRAINING)
+    columns = (group_by,) if isinstance(group_by, str) else tuple(group_by)
+    if test is None:
+        dataset, rows = _held_out_rows(session, models, kept)
+        holdout = Holdout(dataset, columns, options, frozenset(rows))
+    else:
+        holdout = Holdout(data_sources.resolve(session, test), columns, options)
+    extras.require(extras.Extra.SPONSOR)
+
+    async def run(report: Listener) -> list[Outcome]:
+        from hydra_node.jobs.candidates import open_candidates
+        from hydra_node.jobs.trained_model import find_model
+
+        report(Busy("waiting for the models"))
+        home = session.config.home
+        async with AsyncExitStack() as stack:
+            if numbers:
+                ipfs = (await stack.enter_async_context(WalletNode(session).guest(session.reader))).ipfs
+            else:  # folders need no network
+                store = stack.enter_context(temporary_store())
+                ipfs = await stack.enter_async_context(open_store(session, [holdout.source], store))
+            sources: list[ExportCandidates | KeptModel | Path] = []
+            for model in models:
+                if isinstance(model, Path) or model in kept:
+                    sources.append(model if isinstance(model, Path) else kept[model])
+                    continue
+                trained = await find_model(session, ipfs, model, report)
+                # A baseline is fitted on the held-out rows too, so only trained models can be compared on those.
+                candidates = open_candidates(ipfs, trained, home, wants_trained=bool(holdout.only_rows))
+                sources.append(stack.enter_context(candidates))
+            return await _evaluate(session, ipfs, sources, holdout, report)
+
+    return session.run(run)
+
+
+def _held_out_rows(
+    session: Session, models: Sequence[int | Path], kept: Mapping[int, KeptModel]
+) -> tuple[str, Sequence[int]]:
+    """Return the CID of the last job's dataset, and the indices of the rows that the job has not trained on."""
+    last = models[-1]
+    has_seen_them = any(each.is_baseline for each in kept.values())  # a baseline is fitted on all rows
+    if isinstance(last, int) and all(isinstance(each, int) for each in models) and not has_seen_them:
+        spec_hash = (
+            kept[last].spec_hash if last in kept else opening_event(session.reader.history, last).terms.spec_hash
+        )
+        validation = records.load_own_job(session.config.home, spec_hash)
+        if validation and validation.dataset and validation.rows:
+            is_at_hand = is_complete(WalletNode(session).block_store(), Cid.parse(validation.dataset))
+            if session.host_key and not is_at_hand:
+                raise InvalidOptionError(
+                    f"some of the data of job {last} was withdrawn or lost", remedy="pass --test FILE"
+                )
+            return validation.dataset, validation.rows
+    name = f"job {last}" if isinstance(last, int) else last
+    raise InvalidOptionError(f"this machine knows of no test set for {name}", remedy="pass --test FILE")
+
+
+async def _evaluate(
+    session: Session,
+    ipfs: Blocks,
+    models: Sequence[ExportCandidates | KeptModel | Path],
+    holdout: Holdout,
+    report: Listener,
+) -> list[Outcome]:
+    """Return the outcome of each of the `models`. A single job is compared with its own baseline."""
+    busy = Busy("waiting for the results on the test set")
+    report(busy)
+    from hydra_node.evaluation.comparison import Contender, evaluate_on_test_set  # imports torch
+
+    @cache
+    def note(text: str) -> None:
+        report(Note(text))
+        report(busy)
+
+    def run() -> list[Outcome]:
+        with_alternative = len(models) == 1 and not holdout.only_rows
+        contenders = []
+        for model in models:
+            if isinstance(model, Path):
+                contenders.append(Contender(str(model), model))
+            elif isinstance(model, KeptModel):
+                folder = model_folder(session.config.home, model.number)
+                contenders.append(Contender(f"job {model.number}", folder, model.number, is_baseline=model.is_baseline))
+            else:
+                contenders += model.contenders(with_alternative=with_alternative)
+        reveal = Pseudonyms(session.config.home).reveal
+        outcomes = evaluate_on_test_set(ipfs, contenders, holdout, note)
+        return [speakers.rename_in_outcome(each, reveal) for each in outcomes]
+
+    all_outcomes = await asyncio.to_thread(run)
+    for index, outcome in enumerate(all_outcomes):
+        # The tables of any further models already hold the first one's figures.
+        is_reference = index == 0 and len(all_outcomes) > 1
+        text = outcome_text.headline(outcome) if is_reference else outcome_text.format_for_terminal(outcome)
+        report(Evaluated(text, msgspec.to_builtins(outcome), job=outcome.job))
+    outcomes = all_outcomes[-len(models) :]
+    for model, outcome in zip(models, outcomes, strict=True):
+        if not isinstance(model, Path) and not holdout.only_rows:
+            checkpoint = model.checkpoint if isinstance(model, KeptModel) else str(model.trained.checkpoint)
+            records.save_outcome(session.config.home, checkpoint, outcome)
+    return outcomes
