@@ -144,10 +144,13 @@ def _given_rows(collection: Collection, manifest: Manifest) -> Iterator[_Row]:
             clip, cells = row[terms.recording_column.name], _describe(collection, row, entry.contributor)
             if terms.text_column:
                 yield _Row(
-                    clip, row[terms.text_column.name], cells | {_RESULT: check.result}, manifest.origin_of(entry)
+                    clip,
+                    row[terms.text_column.name],
+                    cells | {_RESULT: check.result},
+                    manifest.origin_of(entry, check.item),
                 )
             elif text := _spoken(state.texts.of(clip)):
-                yield _Row(clip, text, cells | _marked(state.texts.of(clip)), manifest.origin_of(entry))
+                yield _Row(clip, text, cells | _marked(state.texts.of(clip)), manifest.origin_of(entry, check.item))
 
 
 def _archive_rows(collection: Collection, pseudonyms: Pseudonyms) -> Iterator[_Row]:

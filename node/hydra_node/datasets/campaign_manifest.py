@@ -10,7 +10,7 @@ from enum import StrEnum, auto
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, Protocol
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from hydra_node.datasets import items, sealed
 from hydra_node.datasets.columns import Column, check_columns, to_node
@@ -182,16 +182,16 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         item_bytes = items.max_bytes(self.columns)
         return sum(items.payload_limit(item_bytes, count) for count in counts)
 
-    def origin_of(self, entry: ManifestEntry) -> RowOrigin | None:
-        """Return the network and the submission from which an entry's rows came, or None if `network` is empty."""
-        return RowOrigin(self.network, entry.submission, entry.flagged) if self.network else None
+    def origin_of(self, entry: ManifestEntry, item: int | UnsetType = UNSET) -> RowOrigin | None:
+        """Return the origin of an entry's rows, or of the row with one `item`. It is None if `network` is empty."""
+        return RowOrigin(self.network, entry.submission, entry.flagged, item) if self.network else None
 
     @property
     def lineage(self) -> Lineage:
         """The dataset's licenses and consent statements, and the submission from which each of its rows came."""
         inherited = self.reference.lineage if self.reference else Lineage()
         terms = dict.fromkeys([DataTerms(self.license, self.consent), *inherited.terms])
-        spans = [RowSpan(len(entry.accepted), self.origin_of(entry)) for entry in self.entries]
+        spans = [RowSpan(len(entry.accepted), self.origin_of(entry), entry.accepted) for entry in self.entries]
         return Lineage(tuple(terms), (*spans, *inherited.spans))
 
     def to_node(self) -> dict[str, Any]:

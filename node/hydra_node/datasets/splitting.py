@@ -20,7 +20,7 @@ import hashlib
 import math
 import unicodedata
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -34,6 +34,7 @@ from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers.values import name_of
 from hydra_node.datasets.row_keys import row_key
+from hydra_node.datasets.sides import Sides
 from hydra_node.system.terminal import pluralize
 
 DEFAULT_SHARE = 0.1
@@ -52,6 +53,8 @@ _MIN_HELD_OUT = 0.25  # of the intended rows. The hash may choose only a recordi
 _CHANCE_DEVIATIONS = 3.5  # which one honest dataset in thousands exceeds
 _MIN_TEST_CLIPS = 4  # fewer test sentences may have come to a speaker by chance
 _GREETING_CHARACTERS = 12
+_KNOWN_VOICES = "the held-out speakers were also trained on, so new voices will do worse"
+_ALL_LEARNED = "holding out no row, because the model has learned them in an earlier job; to score it, use --test"
 _UNSTABLE = "adding rows can change which ones are held out, so this score cannot be compared with another job's"
 
 Keys = NDArray[np.uint64]
@@ -70,6 +73,8 @@ class Split:
         speakers: For speech, the number of held-out speakers, of whom no recording is trained on.
         speaker_names: For speech, the speaker of each row of the dataset, or "" where that is unknown.
         left_out: The number of rows that a job has taken out of both parts, because their labels are extreme.
+        rows: The hash by which each row is recognized in another dataset.
+        earlier: The sides of the model from which the job starts.
     """
 
     keys: Keys
@@ -79,6 +84,13 @@ class Split:
     speakers: int = 0
     speaker_names: Sequence[str] = ()
     left_out: int = 0
+    rows: Keys = field(default_factory=lambda: np.zeros(0, np.uint64))
+    earlier: Sides = field(default_factory=Sides)
+
+    @property
+    def sides(self) -> Sides:
+        """What the job's model will have learned, and what it is scored on. Only `split_dataset` provides this."""
+        return self.earlier.after(self.rows[self.training], self.rows[self.validation])
 
 
 class _Speech(NamedTuple):
@@ -94,25 +106,56 @@ class _Speech(NamedTuple):
     is_draft: NDArray[np.bool_]
 
 
-def split_dataset(data: sharded.DatasetReader, share: float | None, pseudonyms: Pseudonyms | None = None) -> Split:
+def split_dataset(
+    data: sharded.DatasetReader, share: float | None, pseudonyms: Pseudonyms | None = None, earlier: Sides | None = None
+) -> Split:
     """Divide a dataset into training and validation rows by a hash of each row's content. All rows are read once.
 
     Args:
         data: The rows to split. Recordings are split by speaker and by sentence where that is possible.
         share: The fraction of the rows to hold out, or None for a tenth. The actual fraction varies by chance.
         pseudonyms: Knows the names behind the speakers' pseudonyms. The names decide, so that no secret does.
+        earlier: The sides of the model that is trained further. No row that it has learned is held out.
 
     Raises:
         InvalidDataError: A `share` is given, but all rows have the same input.
     """
+    earlier = earlier or Sides()
     if data.has_recordings:
         speech, names = _read_speech(data, pseudonyms)
-        return replace(_split_kinds(speech, partial(_split_speech, share=share)), speaker_names=names)
+        split = _split_kinds(speech, partial(_split_speech, share=share))
+        return _keep_sides(replace(split, speaker_names=names, rows=speech.clips, earlier=earlier), speech)
     inputs = [column for column in data.columns if column.role in ("input", "prompt")]
     # A pretrained model reads only the texts or photos, so rows that differ in nothing else are copies to it.
     media = [column for column in inputs if column.kind in ("text", "messages", "image")]
     columns = sorted(media or inputs, key=lambda column: column.name)
-    return split_by_keys(np.fromiter((_input_key(columns, row) for row in data), np.uint64), share)
+    keys = np.fromiter((_input_key(columns, row) for row in data), np.uint64)
+    return _keep_sides(replace(split_by_keys(keys, share), rows=keys, earlier=earlier))
+
+
+def _keep_sides(split: Split, speech: _Speech | None = None) -> Split:
+    """Return `split` or, if that sets aside a row which the model has learned, a split that keeps the earlier sides.
+
+    If none of the earlier held-out rows is left, the split holds out those of its own that are new to the model.
+    """
+    is_learned, indices = split.earlier.is_learned(split.rows), np.arange(len(split.rows))
+    if np.isin(indices[is_learned], split.training).all():
+        return split
+    is_held_out = split.earlier.is_held_out(split.rows)
+    if not is_held_out.any():
+        is_held_out = np.isin(indices, split.validation) & ~is_learned
+    is_trained, caveats, voices = ~is_held_out, [_UNSTABLE], 0
+    if speech:
+        is_trained &= ~_find_barred(speech, indices[is_learned], indices[is_held_out])
+        if np.isin(speech.speakers[is_held_out], speech.speakers[is_trained]).any():
+            caveats.append(_KNOWN_VOICES)
+        else:
+            voices = len(np.unique(speech.speakers[is_held_out]))
+        if np.isin(speech.sentences[is_held_out], speech.sentences[is_trained]).any():
+            caveats.append("some held-out sentences were also trained on")
+    kept = _split_of(split.keys, is_trained, is_held_out)
+    caveat = "; ".join(caveats) if is_held_out.any() else _ALL_LEARNED
+    return replace(split, training=kept.training, validation=kept.validation, caveat=caveat, speakers=voices)
 
 
 def split_for_publishing(data: sharded.DatasetReader, pseudonyms: Pseudonyms | None = None) -> Split:
@@ -179,7 +222,7 @@ def describe_split(split: Split, scored: int) -> list[str]:
 
     `scored` is the number of held-out rows that the job scores.
     """
-    lines = []
+    lines = [split.caveat] if split.caveat == _ALL_LEARNED else []
     if unscored := len(split.validation) - scored:
         lines.append(f"to save time, {unscored:,} of the {len(split.validation):,} held-out rows are not scored")
     if unused := len(split.keys) - len(split.training) - len(split.validation) - split.left_out:
@@ -245,14 +288,21 @@ def _split_kinds(speech: _Speech, divide: Callable[..., Split]) -> Split:
         trained, held_out = rows[split.training], rows[split.validation]
         is_trained[trained] = is_held_out[held_out] = True
         deciding[rows] = split.keys
-        for keys, unknown in ((clips, 0), (sentences, 0), (speakers, _hash(b"")), (sources, 0)):
-            is_barred |= np.isin(keys, np.setdiff1d(keys[held_out], keys[trained])) & (keys != np.uint64(unknown))
+        is_barred |= _find_barred(speech, trained, held_out)
         caveats += split.caveat.split("; ")
         voices += split.speakers
     if (is_trained & ~is_barred).any():
         is_trained &= ~is_barred
     caveat = "; ".join(dict.fromkeys(filter(None, caveats)))
     return replace(_split_of(deciding, is_trained, is_held_out), caveat=caveat, speakers=voices)
+
+
+def _find_barred(speech: _Speech, trained: NDArray[np.int64], held_out: NDArray[np.int64]) -> NDArray[np.bool_]:
+    """Mark the rows whose clip, sentence, speaker or recording some `held_out` row has, but no `trained` one."""
+    is_barred = np.zeros_like(speech.is_draft)
+    for keys, unknown in ((speech.clips, 0), (speech.sentences, 0), (speech.speakers, _hash(b"")), (speech.sources, 0)):
+        is_barred |= np.isin(keys, np.setdiff1d(keys[held_out], keys[trained])) & (keys != np.uint64(unknown))
+    return is_barred
 
 
 def _split_speech(
@@ -272,7 +322,7 @@ def _split_speech(
         if by_voice:
             return replace(by_voice, caveat="; ".join(filter(None, [*caveats, by_voice.caveat])))
 
-    caveats.append("the held-out speakers were also trained on, so new voices will do worse")
+    caveats.append(_KNOWN_VOICES)
     split = by_text
     if sources is not None and sources.any():
         if np.count_nonzero(np.unique(sources)) >= MIN_SPEAKERS:

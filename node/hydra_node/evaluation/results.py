@@ -4,6 +4,7 @@ from enum import StrEnum, auto
 
 import msgspec
 
+from hydra_node.datasets.sides import Sides
 from hydra_node.evaluation.metrics import Change, Estimate, Metric, Prediction
 
 MIN_ROWS = 10
@@ -61,6 +62,7 @@ class Validation(msgspec.Struct, frozen=True, kw_only=True):
         may_export_baseline: Whether the sponsor has left the choice of the model to Hydra.
         written: For speech, the lines of the written texts, in the model's letters. They are never published.
         written_digest: A hash of those texts, by which two jobs on the same recordings differ.
+        sides: The rows that a model which can be trained further learns, and is scored on. They are never published.
     """
 
     samples: int = 0
@@ -78,6 +80,7 @@ class Validation(msgspec.Struct, frozen=True, kw_only=True):
     may_export_baseline: bool = False
     written: tuple[str, ...] = ()
     written_digest: str = ""
+    sides: Sides | msgspec.UnsetType = msgspec.UNSET
 
 
 class Example(msgspec.Struct, frozen=True):

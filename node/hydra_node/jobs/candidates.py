@@ -280,7 +280,9 @@ class ExportCandidates:
         except HydraError as error:  # validators keep only the preprocessed samples, and withdrawn rows are erased
             _log.debug("the job's dataset is unavailable: %s", error)
             return None, set()
-        return data, set(range(len(data))).difference(split.training.tolist())
+        sides = validation.sides if validation else None
+        trained = sides.is_learned(split.rows).nonzero()[0] if sides else split.training
+        return data, set(range(len(data))).difference(trained.tolist())
 
     def _assess(self) -> Assessment | None:
         validation = self.trained.validation

@@ -69,6 +69,9 @@ def _follow_up(session: Session, stopped: StoppedJob) -> StoppedJob:
     again = replace(saved, title=title, request_id=f"after job {number} {spec.digest().hex()}")
 
     model = _last_model(session, number, spec, done, Path(str(saved.model)))
+    own = records.load_own_job(session.config.home, spec.digest())
+    if model and done and own and own.sides:
+        own.sides.save(model)
     try:
         follow_up = create_job(session, remaining_request(again, spec, done, model) if model else again, wait=False)
     except InvalidRequestError:

@@ -31,7 +31,7 @@ class KeptTexts(msgspec.Struct, frozen=True):
     written: tuple[str, ...]
 
     def without(self, origins: Container[RowOrigin]) -> KeptTexts:
-        """Return these texts without the transcripts of some submissions. Another speaker's equal one remains."""
+        """Return these texts without the transcripts from some origins. Another speaker's equal one remains."""
         kept = list(compress(self.transcripts, self.lineage.rows_outside(origins)))
         return KeptTexts(self.lineage.without(origins), kept, self.written)
 

@@ -10,6 +10,7 @@ from filelock import FileLock
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.compute.spec import job_title
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
+from hydra_node.datasets.sides import SIDES_FILE
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.evaluation import speakers
 from hydra_node.evaluation.validation_text import describe_assessment, describe_results
@@ -82,6 +83,8 @@ def save_kept(home: Path, candidates: ExportCandidates, ended_at: int) -> None:
         save_record(draft / RECORD_FILE, kept)
         if texts := candidates.texts_by_origin():
             save_record(draft / TEXTS_FILE, texts)
+        if trained.validation and trained.validation.sides:
+            trained.validation.sides.save(draft)
         export.flush(draft)
         filesystem.private_directory(target.parent)
         filesystem.remove(target)  # whose record is damaged
@@ -111,7 +114,7 @@ def export_kept(
         if export.is_weights_file(path):
             shutil.copyfile(source / WEIGHTS_FILE, temporary)
         else:
-            shutil.copytree(source, temporary, ignore=shutil.ignore_patterns(RECORD_FILE, TEXTS_FILE))
+            shutil.copytree(source, temporary, ignore=shutil.ignore_patterns(RECORD_FILE, TEXTS_FILE, SIDES_FILE))
             if (source / NGRAMS_FILE).exists() and full_ngrams != kept.has_full_ngrams:
                 _change_ngrams(session, load_texts(source), temporary, is_full=full_ngrams)
             elif full_ngrams and (texts := load_texts(source)):  # a withdrawal may have had them counted anew

@@ -124,4 +124,4 @@ def _current_data(session: Session, collection: Collection, earlier: int) -> lis
         return found
     if not is_complete(store, cid):
         raise HydraError(f"this computer no longer has the files on which job {earlier} was trained", remedy=_PLAN_ANEW)
-    return [*found, str(copy_without(StoreClient(store), data, own) if own else cid)]
+    return [*found, str(copy_without(StoreClient(store), data, own.keys()) if own else cid)]

@@ -69,7 +69,9 @@ def publish_validation(validation: Validation, folder: Path) -> None:
     if not validation.dataset:
         return
     scores = tuple(Prediction(each.total, each.size) for each in validation.baseline_predictions)
-    public = msgspec.structs.replace(validation, speaker_names=(), written=(), baseline_predictions=scores)
+    public = msgspec.structs.replace(
+        validation, speaker_names=(), written=(), baseline_predictions=scores, sides=msgspec.UNSET
+    )
     (folder / VALIDATION_FILE).write_bytes(msgspec.msgpack.encode(public))
 
 
@@ -102,6 +104,7 @@ def _held_out_rows(request: JobRequest, draft: Draft) -> Validation:
         speakers=split.speakers,
         caveat=split.caveat,
         may_export_baseline=request.model == AUTO_MODEL,
+        sides=split.sides if isinstance(draft.recipe, TransformersRecipe) else msgspec.UNSET,
     )
 
 

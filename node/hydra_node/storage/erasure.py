@@ -16,7 +16,6 @@ from typing import NamedTuple
 from cachetools import LRUCache, cached
 
 from hydra_node.datasets import sharded
-from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.lineage import Lineage, RowOrigin
 from hydra_node.errors import HydraError, RefusedInputError
 from hydra_node.ipfs.blockstore import tags
@@ -25,7 +24,7 @@ from hydra_node.ipfs.blockstore.offline import StoreClient
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from hydra_node.storage.withdrawals import copy_without
+from hydra_node.storage.withdrawals import all_withdrawn, copy_without
 from hydra_node.system import filesystem
 
 GRACE_SECONDS = 60.0
@@ -63,7 +62,7 @@ def successor_of(store: BlockStore, cid: Cid) -> Cid:
     current = cid
     while (file := _successor_file(store, current)).exists():
         if not (name := filesystem.read_shared(file).decode(errors="replace")):
-            raise InvalidDataError(f"every item of the dataset {cid} has been withdrawn", remedy="use other data")
+            raise all_withdrawn(cid)
         current = Cid.parse(name)
     return current
 
@@ -79,7 +78,7 @@ def erase_datasets(
 
     Args:
         store: The block store.
-        find_withdrawn: Returns the withdrawn submissions of a lineage.
+        find_withdrawn: Returns the withdrawn submissions and items of a lineage.
         needed: The CIDs of the datasets and samples that must stay for now.
         samples: The lineage of jobs' samples, by their CIDs, for those that may lack one of their own.
 

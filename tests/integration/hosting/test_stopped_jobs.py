@@ -3,16 +3,19 @@
 import time
 from types import SimpleNamespace
 
+import numpy as np
 import psutil
 import pytest
 
 from hydra_node import HydraError, JobRequest, PaymentOptions, TrainingOptions
 from hydra_node.chain.bindings.events import Certified
 from hydra_node.collection import folder as collection_folder
+from hydra_node.datasets.sides import SIDES_FILE, load_sides
 from hydra_node.hosting.ended_jobs.stopping import BATCH_SECONDS
 from hydra_node.hosting.upkeep import block_stores
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.jobs.kept_models import load_kept_model
+from hydra_node.jobs.kept_models import load_kept_model, model_folder
+from hydra_node.jobs.records import load_own_job
 from hydra_node.jobs.stopped import StopState, last_model_folder, load_stopped_job
 from hydra_node.session.node import WalletNode
 from hydra_node.storage.erasure import is_complete, stored_lineage
@@ -110,8 +113,12 @@ def test_a_job_goes_on_without_each_withdrawn_item_although_the_host_is_killed(
     first.export(tmp_path / "last", step=ended.certified_steps)
     weights = (tmp_path / "last/model.safetensors").read_bytes()
     assert (start / "model.safetensors").read_bytes() == weights
+    first_sides, sides = (load_own_job(host.home, each.digest()).sides for each in (first_spec, spec))
+    assert load_sides(start) == first_sides and not first_sides.is_learned(np.frombuffer(sides.held_out, "<u8")).any()
+    assert not (tmp_path / "last" / SIDES_FILE).exists()
     assert f"job {second.number} goes on from its last step" in host.network.status().stopped_jobs[0]
     wait_for(lambda: not holders(host, first_spec))
+    assert load_sides(model_folder(host.home, first.number)) == first_sides
     with pytest.raises(HydraError, match=r"steps 0 to [\d,]+ of job \d can no longer be replayed"):
         first.verify()
 

@@ -14,6 +14,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.columns import Row
 from hydra_node.datasets.sharded import DatasetReader
+from hydra_node.datasets.sides import load_sides
 from hydra_node.datasets.splitting import Split, describe_split, split_dataset
 from hydra_node.errors import HydraError
 from hydra_node.events import with_progress
@@ -119,7 +120,7 @@ def store_rows(
         InvalidRequestError: The data does not suit the task, or a row is invalid.
     """
     options, note = preprocessor.options, preprocessor.note
-    split = split_dataset(data, options.validation_split, pseudonyms)
+    split = split_dataset(data, options.validation_split, pseudonyms, load_sides(preprocessor.folder))
     preprocessor.columns, split = without_extreme_labels(data, preprocessor.columns, split, note)
     scored = split.validation[: scored_rows(options, defaults)]
     for line in describe_split(split, len(scored)):
