@@ -27,6 +27,7 @@ Each package imports only from those below it:
     runner     running and replaying a job's steps on this machine, in a sandbox
     swarm      training among peers who trust each other, without a chain
     devnet     local chains for development
+    tasks      background work, and how a failed task is retried
     protocol   what roles and validators must agree on: jobs, campaigns and their results
     compute    exact arithmetic, traced graphs and optimizers
     allreduce  the fault-tolerant sum of the trainers' gradients

@@ -9,8 +9,8 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from urllib.parse import urlsplit
 
 from hydra_node.campaigns.contributing.submit import reveal_due_submissions
@@ -29,7 +29,6 @@ from hydra_node.chain.tx.outbox import TxState
 from hydra_node.daemon.duty_list import Duty, DutyList, DutyRole
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
-from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.job_files import NoModelError, pin_model
@@ -38,12 +37,14 @@ from hydra_node.session.config import Config
 from hydra_node.session.recovery import Cause, transient_cause
 from hydra_node.session.registry import Rank, processes
 from hydra_node.system import power
+from hydra_node.tasks.retries import RetryRule
+from hydra_node.tasks.runner import Runner
 
 log = logging.getLogger(__name__)
 
 TICK_SECONDS = 2.0  # between looks at the other processes and at the duties that wait to be retried
-MAX_BACKOFF_SECONDS = 600.0
-MAX_FAILURES = 12  # about an hour of attempts, after which a duty no longer keeps an on-demand node running
+RETRIES = RetryRule(first_seconds=4, max_seconds=600, max_failures=13)
+"""After about an hour of attempts, a duty no longer keeps an on-demand node running."""
 MAX_CONCURRENCY = 4  # for ended jobs, whose documents may have no provider
 SWEEP_SECONDS = 60.0
 DEVNET_GRACE_SECONDS = 30.0
@@ -70,15 +71,13 @@ class DutyRunner:
         self._host = host
         self._client = client
         self._account = account
-        self._failures: Counter[Duty] = Counter()
-        self._retry_at: dict[Duty, float] = {}
         self._claimed: dict[int, object] = {}  # the latest result that was claimed, by job
         self._causes: dict[Duty, Cause | None] = {}  # of the latest failures
         self._slots = asyncio.Semaphore(MAX_CONCURRENCY)
         self._list = DutyList(host.directory, client, account)
         self._updates = client.poller.subscribe()
         self._sweep_at = 0.0
-        self._tasks = TaskOwner()
+        self._tasks = Runner[Duty](RETRIES, lambda duty, error: log.warning("job %d: %s", duty.job, error))
         self._tracked: set[int] = set()
         self._has_resent = False  # what a host has lost; a lost commitment is a duty only once it is back on the chain
         self.idle = False
@@ -89,19 +88,16 @@ class DutyRunner:
 
         `on_idle` is called whenever no work is left, or the local devnet has stopped.
         """
-        running: dict[Duty, asyncio.Task[None]] = {}
         async with self._tasks:
             while True:
                 await asyncio.sleep(TICK_SECONDS)
-                running = {duty: task for duty, task in running.items() if not task.done()}
                 for duty in await self._poll():
-                    if duty not in running:
-                        running[duty] = self._tasks.start(self._attempt(duty))
+                    self._tasks.submit(duty, partial(self._perform, duty))
                 if is_finished(self, self._client, self._config.rpc):
                     on_idle()
 
     async def _poll(self) -> list[Duty]:
-        """Return the duties that are due, and that are not left to another process."""
+        """Return the duties that are pending, and that are not left to another process."""
         try:
             if not await self._updates.next(Urgency.IDLE, tick=TICK_SECONDS) and self.delayed_at:
                 return []
@@ -132,15 +128,14 @@ class DutyRunner:
             # A command attends to one submission, but the wallet may have made others to the same campaign.
             DutyRole.CONTRIBUTOR: set(),
         }
-        due = [duty for duty in pending if self._retry_at.get(duty, 0) <= time.monotonic()]
-        return [duty for duty in due if duty.job not in left_to_others[duty.role]]
+        return [duty for duty in pending if duty.job not in left_to_others[duty.role]]
 
     def _are_hopeless(self, pending: list[Duty]) -> bool:
         """Return whether all duties keep failing. An outage does not count while validators must keep the job."""
         history = self._client.history
 
         def is_hopeless(duty: Duty) -> bool:
-            if self._failures[duty] < MAX_FAILURES:
+            if not self._tasks.retries.is_exhausted(duty):
                 return False
             is_outage = self._causes.get(duty) is not None
             return not is_outage or history.now > (lifecycle.retained_until(history, duty.job) or 0)
@@ -177,7 +172,7 @@ class DutyRunner:
             return True
         return any(self._client.training.trainer(job, self._account).peer_key)
 
-    async def _attempt(self, duty: Duty) -> None:
+    async def _perform(self, duty: Duty) -> None:
         ended = lifecycle.job_state(self._client.history, duty.job).ended_at
         try:
             if duty.role is DutyRole.CONTRIBUTOR and duty.job in self._attended():
@@ -191,12 +186,10 @@ class DutyRunner:
                 self._list.finish(duty)
                 log.info("job %d: finished the duties of its %s", *duty)
         except (HydraError, OSError) as error:
-            log.warning("job %d: %s", duty.job, error)
-            if ended or isinstance(error, TokenRefusedError):
-                self._failures[duty] += 1
             self._causes[duty] = transient_cause(error)
-            backoff = TICK_SECONDS * 2 ** min(self._failures[duty] + 1, MAX_FAILURES)
-            self._retry_at[duty] = time.monotonic() + min(backoff, MAX_BACKOFF_SECONDS)
+            if not (ended or isinstance(error, TokenRefusedError)):
+                self._tasks.retries.forget(duty)  # a running job has deadlines, so the pause must not grow
+            raise
 
     async def _serve(self, duty: Duty) -> None:
         """Act on a running job. Serving its content takes no action, since that is pinned."""

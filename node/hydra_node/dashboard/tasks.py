@@ -2,16 +2,16 @@
 
 A task is a folder with `action.json`, `status.json` and the action's files. A worker process does the work, and is the
 only writer of the status while it lives. A task that is running without a live worker has been interrupted, and gets a
-new worker. Unlike a thread, a process can be canceled at any point, and returns all of its memory when it is done.
+new worker.
 """
 
 import contextlib
 import os
 import secrets
 import time
-from collections import Counter
+from collections import ChainMap
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import StrEnum, auto
 from pathlib import Path
 from typing import Any
@@ -24,11 +24,9 @@ from hydra_node.dashboard.actions import DRAFT, FILES, OUTPUT, PageAction, Predi
 from hydra_node.dashboard.transcripts.actions import AddRecordings, DownloadTranscripts, SpeakConsent, TrainAgain
 from hydra_node.errors import HydraError
 from hydra_node.jobs.records import load_record, save_record
-from hydra_node.system import filesystem, supervisor
-from hydra_node.system.processes import python_command
+from hydra_node.system import filesystem
+from hydra_node.tasks.workers import LOG_FILE, Workers
 
-MAX_ATTEMPTS = 3
-"""How many workers one run of the dashboard starts for a task, if they keep dying, as they would for lack of memory."""
 _CANCELED = "canceled"
 
 AnyAction = (
@@ -143,27 +141,18 @@ class SavedTask:
         output = self.folder / OUTPUT
         return next(output.glob("*.zip"), None) or next(output.glob("*.csv"), None)
 
-    @property
-    def worker_file(self) -> Path:
-        """The file that identifies the process that works on the task."""
-        return self.folder / "worker.json"
 
-
-@dataclass
 class TaskRunner:
-    """Starts, restarts and stops the worker processes of the dashboard's background tasks.
+    """Saves, cancels and deletes the dashboard's tasks, and has `workers` carry them out.
 
-    Start workers only from the event loop's thread: on Linux, a worker ends with the thread that has started it.
-
-    Attributes:
+    Args:
         folder: The directory with one subdirectory for each task.
         settings: The environment variables that configure the workers' `Client`.
     """
 
-    folder: Path
-    settings: Mapping[str, str]
-    _attempts: Counter[SavedTask] = field(default_factory=Counter, init=False)
-    _workers: dict[SavedTask, supervisor.Child] = field(default_factory=dict, init=False)
+    def __init__(self, folder: Path, settings: Mapping[str, str]) -> None:
+        self.folder = folder
+        self.workers = Workers("hydra_node.dashboard.worker", ChainMap(dict(settings), os.environ))
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
@@ -188,8 +177,7 @@ class TaskRunner:
             try:
                 yield
             finally:
-                for worker in self._workers.values():
-                    worker.stop()
+                self.workers.stop_all()
 
     def tasks(self) -> dict[str, tuple[SavedTask, PageAction, TaskStatus]]:
         """Read all saved tasks from the disk, and return each with its action and its status, by the task's name."""
@@ -216,7 +204,7 @@ class TaskRunner:
         task = SavedTask(filesystem.private_directory(self.folder / action.task_name))
         status = task.status()
         if isinstance(action, Predict):  # refused, it would leave the page showing the last answer for the new input
-            self.stop_worker(task)
+            self.workers.stop(task.folder)
         elif task.is_canceled or (status and status.state is TaskState.RUNNING):
             raise HydraError("this is already under way", remedy="wait for it, or cancel it")
         if not isinstance(action, StartJob):
@@ -229,27 +217,22 @@ class TaskRunner:
         if uploads:
             filesystem.replace(uploads, task.folder / FILES)
         task.save(action)
-        self._attempts[task] = 0
-        self._start_worker(task)
+        self.workers.retries.forget(task.folder)
+        self.workers.start(task.folder)
 
     def resume_interrupted(self) -> None:
-        """Start a new worker for each running task whose worker has died.
-
-        After `MAX_ATTEMPTS`, mark the task as failed.
-        """
-        self._workers = {task: each for task, each in self._workers.items() if each.process.poll() is None}
+        """Start a new worker for each running task whose worker has died, or fail the task if too many have."""
         for task, _, _ in self.tasks().values():
-            has_worker = supervisor.find(task.worker_file, object) is not None
             # The status is read after the worker is known to be gone, since the worker may just have finished.
-            status = None if has_worker else task.status()
+            status = None if self.workers.is_alive(task.folder) else task.status()
             if status is None or status.state is not TaskState.RUNNING:
                 continue
-            if self._attempts[task] < MAX_ATTEMPTS:
-                self._start_worker(task)
+            if not self.workers.retries.is_exhausted(task.folder):
+                self.workers.start(task.folder)
             else:
                 filesystem.remove(task.folder / DRAFT)  # which may hold items, and which no withdrawal would reach
                 error = "the work has stopped unexpectedly, perhaps for lack of memory or disk space; free some, and "
-                error += f"try again. The details are in {task.folder / 'worker.log'}"
+                error += f"try again. The details are in {task.folder / LOG_FILE}"
                 task.save_status(msgspec.structs.replace(status, state=TaskState.FAILED, error=error))
 
     def cancel(self, task: SavedTask) -> None:
@@ -264,10 +247,6 @@ class TaskRunner:
         if not (status and status.may_have_opened):
             self.delete(task)
 
-    def stop_worker(self, task: SavedTask) -> None:
-        """Stop the process that works on a task, if there is one. Blocking."""
-        supervisor.stop(task.worker_file)
-
     def discard(self, task: SavedTask, action: PageAction, reason: str) -> None:
         """Delete all files of a task, and leave its `action` on the page as one that has failed. Blocking."""
         self.delete(task)
@@ -276,7 +255,7 @@ class TaskRunner:
     def delete(self, task: SavedTask) -> None:
         """Stop a task's worker if it is running, and delete the task with all its files."""
         filesystem.remove(task.folder / "action.json")  # first, so that the task is not resumed
-        self.stop_worker(task)
+        self.workers.stop(task.folder)
         filesystem.remove(task.folder)
 
     def expire(self, campaign: int) -> None:
@@ -288,12 +267,3 @@ class TaskRunner:
         for task, action, status in self.tasks().values():
             if campaign in action.copied_campaigns and status.state is not TaskState.FAILED:
                 self.discard(task, action, "the data has changed through your review, so do this again")
-
-    def _start_worker(self, task: SavedTask) -> None:
-        self._attempts[task] += 1
-        command = python_command("-m", "hydra_node.dashboard.worker", str(task.folder))
-        environment = {**os.environ, **self.settings}
-        log = task.folder / "worker.log"
-        worker = supervisor.start("the worker", command, log, environment=environment, outlives=False)
-        supervisor.PidFile(worker.identity, None).save(task.worker_file)
-        self._workers[task] = worker

@@ -2,9 +2,9 @@
 
 import asyncio
 import contextlib
-import logging
 import time
 from collections.abc import Callable
+from functools import partial
 
 from hydra_node.client.client import Client
 from hydra_node.daemon.activity import TrainerState
@@ -17,12 +17,12 @@ from hydra_node.errors import HydraError
 from hydra_node.jobs import canceling
 from hydra_node.jobs.stopped import stopped_by_own_host
 from hydra_node.system import filesystem
+from hydra_node.tasks.retries import EVERY_ROUND
+from hydra_node.tasks.runner import Runner, Work
 
 TASK_CHECK_SECONDS = 2.0
 BACKUP_SECONDS = 86_400
 """How long a backup waits for its download. It is as large as all collections, and of no use on the host's own disk."""
-
-_log = logging.getLogger(__name__)
 
 
 async def keep_tasks_going(
@@ -33,22 +33,30 @@ async def keep_tasks_going(
     lending = SavedTask(runner.folder / StartVolunteer().task_name)
     if lending.is_done:
         runner.start(StartVolunteer())
-    while not until():
-        try:
-            runner.resume_interrupted()
-            await asyncio.to_thread(_expire_withdrawn, runner, watcher)
-            await asyncio.to_thread(_delete_old_backup, runner)
-            await asyncio.to_thread(_finish_cancellations, runner, client)
-            if lending.is_done and await asyncio.to_thread(own_trainer_state, client) is TrainerState.STOPPED:
-                runner.delete(lending)  # since its owner has ended that
-            await asyncio.to_thread(_await_follow_ups, runner, client)
-            for export in await asyncio.to_thread(_due_exports, runner, watcher):
-                runner.start(export)
-            for comparison in await asyncio.to_thread(_due_comparisons, runner):
-                runner.start(comparison)
-        except (HydraError, OSError) as error:
-            _log.warning("the dashboard's tasks are delayed: %s", error)
-        await asyncio.sleep(TASK_CHECK_SECONDS)
+
+    async def resume() -> None:
+        runner.resume_interrupted()
+
+    def end_lending() -> None:
+        if lending.is_done and own_trainer_state(client) is TrainerState.STOPPED:
+            runner.delete(lending)  # since its owner has ended that
+
+    async def start_due() -> None:
+        await asyncio.to_thread(_await_follow_ups, runner, client)
+        for export in await asyncio.to_thread(_due_exports, runner, watcher):
+            runner.start(export)
+        for comparison in await asyncio.to_thread(_due_comparisons, runner):
+            runner.start(comparison)
+
+    steps: dict[str, Work] = {
+        "resuming the dashboard's tasks": resume,
+        "deleting copies of withdrawn items": partial(asyncio.to_thread, _expire_withdrawn, runner, watcher),
+        "deleting an old backup": partial(asyncio.to_thread, _delete_old_backup, runner),
+        "undoing canceled tasks": partial(asyncio.to_thread, _finish_cancellations, runner, client),
+        "checking this computer's trainer": partial(asyncio.to_thread, end_lending),
+        "preparing trained models": start_due,
+    }
+    await Runner[str](EVERY_ROUND).repeat(steps, TASK_CHECK_SECONDS, until)
 
 
 def _expire_withdrawn(runner: TaskRunner, watcher: ChainWatcher) -> None:
@@ -102,7 +110,7 @@ def _finish_cancellations(runner: TaskRunner, client: Client) -> None:
             continue
         try:
             if status.opened:
-                runner.stop_worker(task)
+                runner.workers.stop(task.folder)
                 canceling.cancel(Client(client.config).session, status.opened)  # requests use `client` meanwhile
         except HydraError as error:
             runner.discard(task, action, f"it has started all the same, so end it on its own page: {error}")

@@ -38,7 +38,8 @@ from hydra_node.hosting import (
     upkeep,
 )
 from hydra_node.hosting.clock import TICK_SECONDS, PausingProducer, SavedTime
-from hydra_node.hosting.ended_jobs import EndedJobs
+from hydra_node.hosting.ended_jobs.job_list import JobList
+from hydra_node.hosting.ended_jobs.schedule import follow_jobs
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.member_api import MAX_GAS, MemberApi, MemberBudget, Methods
@@ -225,8 +226,8 @@ class RunningHost:
         processes.append(upkeep.keep_in_order(self._folder, client))
         processes.append(self._next_campaigns.run(client))
         validator = self._services[HostService.VALIDATOR]
-        ended_jobs = EndedJobs(self._folder, client, lambda: self._book, funds.sender, lambda: validator.drained)
-        processes.append(ended_jobs.run())
+        jobs = JobList(self._folder, client, lambda: self._book)
+        processes.append(follow_jobs(jobs, funds.sender, lambda: validator.drained))
         async with in_background(*processes, sleep.stay_awake_while_needed(self.producer.chain, client)):
             await cancellation.enforce_removals(self.producer.chain, lambda: self._book, client, funds.sender)
 

@@ -6,11 +6,10 @@ the host's owner.
 
 import asyncio
 import contextlib
-import logging
 import shutil
 import time
-from abc import ABC, abstractmethod
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import psutil
@@ -33,19 +32,17 @@ from hydra_node.p2p.identity import Identity
 from hydra_node.session import config as settings
 from hydra_node.system import database, filesystem, supervisor
 from hydra_node.system.memory import MEMORY_SHARE
-from hydra_node.system.processes import python_command
-
-log = logging.getLogger(__name__)
+from hydra_node.tasks.processes import CHECK_SECONDS, SupervisedProcess, start_module, wait_for_exit
+from hydra_node.tasks.retries import RetryRule
+from hydra_node.tasks.runner import Runner
 
 CREDITS = 50_000_000
 """The tokens with which a host's validator and its page for phones each start.
 
 The validator stakes half, which is enough for any job, and keeps the rest for the bonds that it may have to post.
 """
-CHECK_SECONDS = 0.25
 NEXT_CAMPAIGN_SECONDS = 10.0
-FIRST_RETRY_SECONDS = 1.0
-MAX_RETRY_SECONDS = 60.0
+NEXT_CAMPAIGN_RETRIES = RetryRule(first_seconds=60, max_seconds=60)
 MAX_REPAIR_SECONDS = 86_400.0
 """How long the clock waits for the validator to repair a campaign's files, which may be lost for good."""
 _READY_EVENT = {HostService.VALIDATOR: "staked", HostService.PAGE: "gateway"}
@@ -87,61 +84,6 @@ async def _until_owner_has_joined(folder: HostFolder) -> None:
         await asyncio.sleep(CHECK_SECONDS)  # another process writes those settings
 
 
-@dataclass(kw_only=True)
-class SupervisedProcess(ABC):
-    """A child process of a hosted network, such as its validator, which is restarted whenever it exits.
-
-    Attributes:
-        is_ready: Whether the process runs, and has said that it can work.
-        is_hung: Set by the host to have a process restarted that runs but no longer works.
-        failure: Why the process has last exited, until it is ready again.
-    """
-
-    is_ready: bool = False
-    is_hung: bool = False
-    failure: str = ""
-
-    async def run(self) -> None:
-        """Keep the process running until canceled."""
-        pause = FIRST_RETRY_SECONDS
-        while True:
-            try:
-                # On Linux, the child ends with the thread that starts it, so this must not move to another.
-                child = self._start()
-            except OSError as error:  # as on a full disk
-                self.failure = f"a process of the host cannot start: {error}"
-            else:
-                try:
-                    await self._watch(child)
-                finally:
-                    await asyncio.to_thread(child.stop)
-                self.failure = str(child.failure("the host stopped it"))
-            if self.is_ready:
-                pause = FIRST_RETRY_SECONDS
-            self.is_ready = False
-            log.warning("%s; trying again in %g s", self.failure, pause)
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, MAX_RETRY_SECONDS)
-
-    async def _watch(self, child: supervisor.Child) -> None:
-        """Return when the process has exited, or hangs."""
-        while child.process.poll() is None and not self.is_hung:
-            self._listen(child)
-            if not self.is_ready and self._has_said_ready(child):
-                self.is_ready = True
-                self.failure = ""
-            await asyncio.sleep(CHECK_SECONDS)
-
-    def _listen(self, child: supervisor.Child) -> None:  # noqa: B027  not every process has events
-        """Take note of the events that the process has printed since the last call."""
-
-    @abstractmethod
-    def _start(self) -> supervisor.Child: ...
-
-    @abstractmethod
-    def _has_said_ready(self, child: supervisor.Child) -> bool: ...
-
-
 @dataclass
 class OrganizerPage(SupervisedProcess):
     """The child process that serves the dashboard from which the owner runs the hosted network in `folder`."""
@@ -154,13 +96,11 @@ class OrganizerPage(SupervisedProcess):
         await super().run()
 
     def _start(self) -> supervisor.Child:
-        command = python_command("-m", "hydra_node.dashboard", str(self.folder.path))
-        environment = environment_for(self.folder.path.parent)
-        log_file = self.folder.run_folder / "organizer.log"
-        return supervisor.start("the organizer's page", command, log_file, environment=environment, outlives=False)
+        arguments, log_file = ["hydra_node.dashboard", str(self.folder.path)], self.folder.run_folder / "organizer.log"
+        return start_module("the organizer's page", arguments, log_file, environment_for(self.folder.path.parent))
 
     def _has_said_ready(self, _child: supervisor.Child) -> bool:
-        return supervisor.find(self.folder.organizer_file, str) is not None
+        return self.is_ready or supervisor.find(self.folder.organizer_file, str) is not None
 
 
 @dataclass
@@ -177,14 +117,9 @@ class NextCampaigns:
     async def run(self, client: ChainClient) -> None:
         """Watch the collections and the chain of `client` until canceled."""
         await _until_owner_has_joined(self.folder)
-        while True:
-            await asyncio.sleep(MAX_RETRY_SECONDS if self.failure else NEXT_CAMPAIGN_SECONDS)
-            try:
-                self.failure = await self._open() if await asyncio.to_thread(self._is_due, client) else ""
-            except (HydraError, OSError) as error:
-                self.failure = f"a collection cannot get its next campaign: {error}"
-            if self.failure:
-                log.warning("%s", self.failure)
+        await asyncio.sleep(NEXT_CAMPAIGN_SECONDS)  # in which the validator starts
+        steps = {"opening a collection's next campaign": partial(self._open_if_due, client)}
+        await Runner[str](NEXT_CAMPAIGN_RETRIES).repeat(steps, NEXT_CAMPAIGN_SECONDS)
 
     def _is_due(self, client: ChainClient) -> bool:
         unclosed = [each for each in self.folder.collections.all() if not each.state.is_closed]
@@ -193,16 +128,19 @@ class NextCampaigns:
         owner = self.folder.owner_account()
         return any(needs_next_campaign(client.history, each, owner) for each in unclosed)
 
-    async def _open(self) -> str:
-        command = python_command("-m", "hydra_node.hosting.recovery.next_campaigns")
+    async def _open_if_due(self, client: ChainClient) -> None:
         log_file, environment = self.folder.run_folder / "campaigns.log", environment_for(self.folder.path.parent)
-        child = supervisor.start("opening a campaign", command, log_file, environment=environment, outlives=False)
         try:
-            while child.process.poll() is None:  # noqa: ASYNC110  a thread that waits could not be canceled
-                await asyncio.sleep(CHECK_SECONDS)
-        finally:
-            await asyncio.to_thread(child.stop)
-        return str(child.failure("the host stopped it")) if child.process.returncode else ""
+            if await asyncio.to_thread(self._is_due, client):
+                arguments = ["hydra_node.hosting.recovery.next_campaigns"]
+                child = start_module("opening a campaign", arguments, log_file, environment)
+                await wait_for_exit(child)
+                if child.process.returncode:
+                    raise child.failure("it had finished")
+        except (HydraError, OSError) as error:
+            self.failure = f"a collection cannot get its next campaign: {error}"
+            raise
+        self.failure = ""
 
 
 @dataclass
@@ -248,7 +186,7 @@ class ServiceProcess(SupervisedProcess):
     def _private_key(self) -> bytes:
         return self.folder.secret(f"wallet/{self.service}")
 
-    def _listen(self, child: supervisor.Child) -> None:
+    def _has_said_ready(self, child: supervisor.Child) -> bool:
         for event in child.new_events():
             self._has_started |= event.get("event") == _READY_EVENT[self.service]
             match event:
@@ -258,8 +196,6 @@ class ServiceProcess(SupervisedProcess):
                     self._unscorable.pop(campaign, None)
                 case {"event": "drained", "job": int(job)}:
                     self.drained |= {job}
-
-    def _has_said_ready(self, _child: supervisor.Child) -> bool:
         return self._has_started
 
     def _start(self) -> supervisor.Child:
@@ -281,14 +217,12 @@ class ServiceProcess(SupervisedProcess):
         log_file = self.folder.run_folder / f"{self.service}.log"
         # The log may quote a member's text, which must not pass for an event that stops the clock.
         events = log_file.with_suffix(".events.log") if self.service is HostService.VALIDATOR else None
-        return supervisor.start(
-            f"the {self.service}", self._command(), log_file, environment=environment, output=events, outlives=False
-        )
+        return start_module(f"the {self.service}", self._arguments(), log_file, environment, events)
 
-    def _command(self) -> list[str]:
+    def _arguments(self) -> list[str]:
         if self.service is HostService.PAGE:
-            return python_command("-m", "hydra_node.hosting.page", str(self.folder.path))
+            return ["hydra_node.hosting.page", str(self.folder.path)]
         stake = HYDRA_TOKEN.format(CREDITS // 2 * HYDRA_TOKEN.unit, "exact")
         # Credits are worth nothing to the host, so its validator takes a job at any fee.
         free = ("--hourly-fee", "0", "--storage-fee", "0", "--annual-return", "0")
-        return python_command("-m", "hydra_validator", "run", "--stake", stake, *free, "--yes", "--json")
+        return ["hydra_validator", "run", "--stake", stake, *free, "--yes", "--json"]

@@ -29,6 +29,7 @@ from hydra_node.ipfs.errors import (
     StorageUnavailableError,
 )
 from hydra_node.p2p.tasks import first_error
+from hydra_node.tasks.retries import RetryRule
 
 MIN_FREE_BYTES = 16 * 2**20
 """The space below which a disk counts as full."""
@@ -147,7 +148,7 @@ class Recovery:
 
         `work` must be safe to repeat. Any other error is raised.
         """
-        pause = FIRST_PAUSE_SECONDS
+        rule, failures = RetryRule(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS), 0
         while True:
             try:
                 if self._before_retry and self._failed_at:
@@ -155,8 +156,8 @@ class Recovery:
                 return await work()
             except Exception as error:  # noqa: BLE001  `note` raises all others
                 cause = self.note(error)
-            await self.wait(cause, pause)  # outside the handler, whose traceback may hold a model
-            pause = min(2 * pause, MAX_PAUSE_SECONDS)
+            failures += 1
+            await self.wait(cause, rule.pause(failures))  # outside the handler, whose traceback may hold a model
 
     def note(self, error: Exception) -> Cause:
         """Classify an error: return its cause if it is temporary, and otherwise raise it again.

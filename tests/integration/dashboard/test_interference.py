@@ -38,6 +38,7 @@ from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice, Topic
 from hydra_node.system import filesystem, supervisor
+from hydra_node.tasks.workers import Workers
 from hydra_node.web import server
 from tests.integration.dashboard.test_tasks import install_model, wait_for_end
 from tests.support.dashboards import WITH_KEY, chainless_dashboard
@@ -50,7 +51,7 @@ pytestmark = pytest.mark.timeout(300)
 @pytest.fixture
 def runner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TaskRunner:
     """A runner that starts no process, so that a test plays the worker."""
-    monkeypatch.setattr(TaskRunner, "_start_worker", lambda *_: None)
+    monkeypatch.setattr(Workers, "start", lambda *_: None)
     monkeypatch.setattr(upkeep, "TASK_CHECK_SECONDS", 0)
     return TaskRunner(tmp_path, {})
 

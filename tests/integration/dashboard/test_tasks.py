@@ -12,11 +12,11 @@ import aiohttp
 import msgspec
 import pytest
 
-from hydra_node.dashboard import tasks
 from hydra_node.dashboard.actions import OUTPUT, ExportDataset, Predict, StartJob
 from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState, TaskStatus
 from hydra_node.errors import HydraError
 from hydra_node.system import supervisor
+from hydra_node.tasks import workers
 from tests.support.dashboards import WITH_KEY, chainless_dashboard
 
 pytestmark = pytest.mark.timeout(300)
@@ -86,14 +86,14 @@ def test_a_task_goes_on_after_everything_was_killed(tmp_path: Path) -> None:
     runner, task = TaskRunner(tmp_path, settings), SavedTask(tmp_path / "predict-1")
     runner.start(Predict(number=1), tmp_path / "upload")
     request_id = task.action().request_id
-    os.kill(supervisor.find(task.worker_file, object).process.pid, signal.SIGKILL)
+    os.kill(supervisor.find(task.folder / workers.WORKER_FILE, object).process.pid, signal.SIGKILL)
 
     assert wait_for_end(TaskRunner(tmp_path, settings), task).result == {"answer": "HABARI"}
     assert task.action().request_id == request_id, "or a repeated request would open a second job"
 
 
 def test_a_task_whose_workers_die_fails_in_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tasks, "MAX_ATTEMPTS", 1)
+    monkeypatch.setattr(workers, "REPLACEMENTS", workers.REPLACEMENTS._replace(max_failures=1))
     install_model(tmp_path, "import os; os._exit(9)")
     runner = TaskRunner(tmp_path, {"HYDRA_HOME": str(tmp_path / "home")})
     runner.start(Predict(number=1, texts=["a"]))

@@ -29,6 +29,7 @@ from tests.unit.daemon.test_sharing import eventually
 def client(monkeypatch: pytest.MonkeyPatch) -> MagicMock:
     """A devnet on which the wallet has sponsored campaign 7, which has ended."""
     monkeypatch.setattr(module, "TICK_SECONDS", 0.04)  # on Windows, a timeout below 16 ms expires at once
+    monkeypatch.setattr(module, "RETRIES", module.RETRIES._replace(first_seconds=0.08))
     monkeypatch.setattr(duty_list, "chain_name", lambda _rpc: "devnet")
     monkeypatch.setattr(lifecycle, "job_state", lambda *_: SimpleNamespace(ended_at=1, kind=Kind.CAMPAIGN))
     client = MagicMock(deployment=SimpleNamespace(chain_id=1337, fingerprint="f"))

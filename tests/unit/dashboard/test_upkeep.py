@@ -8,7 +8,7 @@ import pytest
 from hydra_node.collection.folder import Collections
 from hydra_node.dashboard import upkeep
 from hydra_node.dashboard.actions import DRAFT, OUTPUT, ExportModel, MakeBackup
-from hydra_node.dashboard.tasks import MAX_ATTEMPTS, SavedTask, TaskRunner, TaskState, TaskStatus
+from hydra_node.dashboard.tasks import SavedTask, TaskRunner, TaskState, TaskStatus
 from hydra_node.jobs.stopped import StoppedJob, StopState
 from hydra_node.p2p.identity import Identity
 from tests.support.collections import create, give
@@ -66,6 +66,7 @@ def test_a_backup_whose_workers_keep_dying_leaves_no_file(tmp_path):
     task.save(MakeBackup())
     (task.folder / DRAFT).mkdir()
     (task.folder / DRAFT / "backup.zip").touch()
-    runner._attempts[task] = MAX_ATTEMPTS
+    for _ in range(3):
+        runner.workers.retries.record_failure(task.folder)
     runner.resume_interrupted()
     assert task.status().state is TaskState.FAILED and not list(tmp_path.rglob("*.zip"))

@@ -4,6 +4,8 @@ Stopping a job costs its trainers some minutes. So the host waits after the firs
 that come meanwhile. The new job holds none of those, and so gets the same time before it can be stopped in turn.
 """
 
+import time
+from collections.abc import Callable, Container
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -11,6 +13,10 @@ from msgspec.structs import replace
 from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts.lifecycle import job_state, training_terms
 from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.hosting.cancellation import cancel_jobs, has_long_notice
+from hydra_node.hosting.ended_jobs.job_list import JobList, first_lineage
+from hydra_node.hosting.upkeep import block_stores
 from hydra_node.jobs.stopped import (
     StoppedJob,
     StopState,
@@ -19,10 +25,38 @@ from hydra_node.jobs.stopped import (
     load_stopped_job,
 )
 from hydra_node.protocol.jobs.certified_head import certified_head_of
+from hydra_node.storage.withdrawals import first_withdrawal
 from hydra_node.system import filesystem
 
 BATCH_SECONDS = 1800
 """How long a job goes on after the first withdrawal of one of its items. The rest of the hour is for its audit."""
+
+
+def stop_due_jobs(jobs: JobList, operator: Sender) -> None:
+    """Cancel the jobs that have trained on a withdrawn item for as long as they may. Blocking."""
+    if not jobs.has_withdrawals():
+        return
+    history, now, stores = jobs.client.history, time.time(), block_stores(jobs.folder)
+    for job in jobs.all():
+        spec = jobs.spec_of(job, stores) if can_train(history, job.job_id) else None
+        # The source comes first, since the samples of an earlier release do not name their items.
+        lineage = first_lineage(stores, jobs.source_of(job, spec), spec.dataset) if spec else None
+        if lineage and is_due(first_withdrawal(jobs.folder.collections, lineage), now):
+            record_stop(jobs.home, history, job.job_id, now, is_owners=jobs.is_owners(job))
+            cancel_jobs(jobs.client, operator, [job.job_id])
+    clear_up(jobs.home, history)
+
+
+def cut_idle_notices(jobs: JobList, operator: Sender, drained: Callable[[], Container[int]]) -> None:
+    """Give the operator's short notice to the canceled jobs that are `drained` of steps to certify. Blocking.
+
+    A notice lasts a voting window, which can be hours, so that a job's last steps can be certified. Once the validator
+    has done that, the rest would only delay the pay and the model.
+    """
+    history = jobs.client.history
+    numbers = [job.job_id for job in jobs.all() if job.job_id in drained()]
+    if idle := [number for number in numbers if has_long_notice(job_state(history, number), history.now)]:
+        cancel_jobs(jobs.client, operator, idle)
 
 
 def is_due(withdrawn_at: int | None, now: float) -> bool:

@@ -10,8 +10,7 @@ counts only if it has the digest that the chain names, so a validator can withho
 import asyncio
 import contextlib
 import logging
-import time
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -44,6 +43,8 @@ from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.journal import TIMEOUT_SECONDS, Journal, PeerJournals, checkpoint_interval, protocol_name
 from hydra_node.system import filesystem
+from hydra_node.tasks.retries import RetryRule
+from hydra_node.tasks.runner import Runner, Work
 
 POLL_SECONDS = 0.4
 MAX_RETRY_SECONDS = 60.0
@@ -287,24 +288,15 @@ class CurveTracker:
         has_last = head.step in self.folder.checkpoints.steps() and (head.step == self.spec.steps or bool(is_closing))
         return (has_last or self.has_stopped_early) and not self.folder.unmeasured(self.spec)
 
-    async def _repeat(self, task: Callable[[], Awaitable[None]], purpose: str, report: Listener) -> None:
-        failures = 0
-        pause = POLL_SECONDS
-        retry_at = 0.0
-        while not job_state(self.client.history, self.number).ended_at:
-            try:
-                if time.monotonic() >= retry_at:
-                    await task()
-                    failures, pause = 0, POLL_SECONDS
-            except (HydraError, OSError, MemoryError) as error:
-                _log.debug("job %d: failed to %s", self.number, purpose, exc_info=True)
-                failures += 1
-                if failures == QUIET_FAILURES + 1:
-                    text = f"warning: job {self.number} goes on, but this machine cannot {purpose} now: {error}"
-                    report(Notice(text, job=self.number))
-                retry_at = time.monotonic() + pause
-                pause = min(2 * pause, MAX_RETRY_SECONDS)
-            await asyncio.sleep(POLL_SECONDS)
+    async def _repeat(self, task: Work, purpose: str, report: Listener) -> None:
+        def note_failure(_purpose: str, error: Exception) -> None:
+            _log.debug("job %d: failed to %s", self.number, purpose, exc_info=error)
+            if runner.retries.failures(purpose) == QUIET_FAILURES + 1:
+                text = f"warning: job {self.number} goes on, but this machine cannot {purpose} now: {error}"
+                report(Notice(text, job=self.number))
+
+        runner = Runner(RetryRule(POLL_SECONDS, MAX_RETRY_SECONDS), note_failure)
+        await runner.repeat({purpose: task}, POLL_SECONDS, lambda: job_state(self.client.history, self.number).ended_at)
 
     @cached_property
     def _fetcher(self) -> CheckpointFetcher:
