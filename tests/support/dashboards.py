@@ -5,7 +5,6 @@ from pathlib import Path
 from unittest.mock import MagicMock
 
 from hydra_node import Client, Config
-from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.dashboard.reviews import ReviewApi
 from hydra_node.dashboard.server import Dashboard
 from hydra_node.dashboard.tasks import TaskRunner
@@ -21,6 +20,4 @@ def chainless_dashboard(home: Path, reviews: ReviewApi | None = None, rpc: str =
     config = Config(home=home, rpc=rpc)
     watcher = MagicMock(snapshot=lambda overview: contextlib.nullcontext(snapshot()))
     runner = TaskRunner(private_directory(home / "tasks"), config.environment())
-    return Dashboard(
-        Client(config), watcher, runner, reviews or ReviewApi(ReviewLedger(home / "reviews.sqlite"), list, dict), KEY
-    )
+    return Dashboard(Client(config), watcher, runner, reviews or ReviewApi({}.get, list, dict), KEY)

@@ -1,25 +1,29 @@
 """Campaigns in a data directory, made without a chain, and a moderation model that needs no download."""
 
 import functools
-import io
 import json
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import numpy as np
+from msgspec.structs import replace
 
 from harness.lots import to_items
 from hydra_node.campaigns import intake
 from hydra_node.chain.bindings.events import Committed, Invited, Revealed
-from hydra_node.collection.review.delivery import Delivery
-from hydra_node.collection.review.ledger import ReviewLedger
-from hydra_node.collection.review.submissions import apply_review
+from hydra_node.collection.entries import Terms
+from hydra_node.collection.folder import Collections
+from hydra_node.collection.index import ItemIndex, index_of
+from hydra_node.collection.review.submissions import Review
+from hydra_node.collection.selection import select_items
 from hydra_node.datasets import audio, items
 from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
+from hydra_node.ipfs.blockstore.offline import StoreClient
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.protocol.campaigns.arrival_checks import CheckedItem, CheckedSubmission
 from hydra_node.protocol.campaigns.clip_quality import ClipMeasures
@@ -27,7 +31,6 @@ from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from tests.support.events import FakeHistory
-from tests.support.ipfs.files import import_file
 
 HATEFUL = "grrr"
 """The only word that the model of `save_moderator` objects to."""
@@ -66,8 +69,40 @@ def _read_items(source: Path, _modified_at: int) -> tuple[RowView, tuple[items.I
         return view, tuple(to_items(table, view.columns))
 
 
+@dataclass(frozen=True)
+class Delivered:
+    """A campaign's collection, the chain that it follows, and the node that has its payloads."""
+
+    index: ItemIndex
+    history: Any
+    blocks: StoreClient
+
+    @property
+    def collection(self):
+        return self.index.collection
+
+    @property
+    def review(self) -> Review:
+        return Review(self.index, _blocks=self.blocks)
+
+    def store(self) -> None:
+        """Download the accepted items that the collection lacks."""
+        missing = [each for each in self.index.listed() if intake._lacks_items(each)]
+        intake._store(self.blocks, self.collection, missing, is_final=True)
+
+
+def reveal(history: Any, number: int, payload: str, count: int, campaign: int = 1, person: int = 0) -> int:
+    """Emit the events of the submission with this number, and return its ID."""
+    submission, contributor = campaign << 32 | number, account(person or number)
+    fields = {"job_id": campaign, "submission_id": submission, "contributor": contributor, "item_count": count}
+    history.emit(Invited, job_id=campaign, invitation=contributor, max_items=100, is_link=False)
+    history.emit(Committed, **fields, fee=0, invitation=contributor, commitment=bytes([number, person]))
+    history.emit(Revealed, **fields, cid=payload)
+    return submission
+
+
 def deliver(
-    ledger: ReviewLedger,
+    folder: Path,
     source: Path,
     *submissions: str,
     campaign: int = 1,
@@ -75,42 +110,38 @@ def deliver(
     prompted: tuple[str, ...] = (),
     history: Any = None,
     is_open: bool = False,
-) -> Delivery:
+    is_bought: bool = True,
+    is_stored: bool = True,
+) -> Delivered:
     """Deal the items of `source` to `submissions`, which mark each as accepted (.), unchecked (?) or rejected (x).
 
-    The submissions are checked and stored, and also scored unless the campaign `is_open`. Their events go to `history`.
+    They enter a collection in `folder`, checked, and also scored unless the campaign `is_open`.
     """
     view, all_items = _read_items(source, source.stat().st_mtime_ns)
-    remaining = iter(all_items)
-    delivery = Delivery(campaign, sponsor, str(source.parent / "node"), view.columns, prompted)
-    store = BlockStore(source.parent / "node" / "store")
-    history = history or FakeHistory()
-    checks, stored = [], []
+    remaining, history = iter(all_items), history or FakeHistory()
+    names = dict.fromkeys(("network", "title", "license", "consent"), "x") | {"sponsor": sponsor}
+    terms = Terms(campaign=campaign, columns=view.columns, prompted=prompted, is_bought=is_bought, **names)
+    collection, blocks = Collections(folder).create(terms), StoreClient(BlockStore(source.parent / "node" / "store"))
+    checks = []
     for number, marks in enumerate(submissions, 1):
-        submission = campaign << 32 | number
-        payload = import_file(io.BytesIO(items.pack([next(remaining) for _ in marks])), store.put)
-        fields = {"job_id": campaign, "submission_id": submission, "contributor": account(number)}
-        history.emit(Invited, job_id=campaign, invitation=account(number), max_items=100, is_link=False)
-        history.emit(
-            Committed, **fields, fee=0, invitation=account(number), item_count=len(marks), commitment=bytes([number])
-        )
-        history.emit(Revealed, **fields, cid=str(payload), item_count=len(marks))
-        clip = ClipMeasures(seconds=1.0) if delivery.has_recordings else None
+        payload = blocks.add(items.pack([next(remaining) for _ in marks]), pin=False)
+        submission = reveal(history, number, str(payload), len(marks), campaign)
+        clip = ClipMeasures(seconds=1.0) if terms.has_recordings else None
         checked = [CheckedItem("near-duplicate" * (mark == "x"), index, clip) for index, mark in enumerate(marks)]
         checks.append(CheckedSubmission(id=submission, items=tuple(checked)))
-        stored += [submission] * (set(marks) != {"x"})
-    ledger.add_delivery(delivery)
-    intake.add_submissions(ledger, history, campaign)
-    intake.add_checks(ledger, checks)
-    intake.update_doubts(ledger, campaign)
-    ledger.write("UPDATE submissions SET is_stored = 1 WHERE submission = ?", zip(stored))
+    intake.take_submissions(collection, history)
+    intake.take_checks(collection, checks)
+    delivered = Delivered(index_of(collection, frozenset()), history, blocks)
+    if is_stored:
+        delivered.store()
     if not is_open:
-        score(ledger, *submissions, campaign=campaign)
-    return delivery
+        score(delivered, *submissions)
+    return delivered
 
 
-def score(ledger: ReviewLedger, *submissions: str, campaign: int = 1) -> None:
+def score(delivered: Delivered, *submissions: str) -> None:
     """Add the final scores of submissions that are marked as for `deliver`."""
+    campaign = delivered.collection.number
     scored = [
         {
             "id": campaign << 32 | number,
@@ -122,13 +153,22 @@ def score(ledger: ReviewLedger, *submissions: str, campaign: int = 1) -> None:
         }
         for number, marks in enumerate(submissions, 1)
     ]
-    intake.add_scores(ledger, campaign, Scores.read({"rule": "", "reasons": _REASONS, "submissions": scored}))
+    scores = Scores.read({"rule": "", "reasons": _REASONS, "submissions": scored})
+    intake.take_scores(delivered.collection, campaign, scores)
 
 
-def select(delivery: Delivery, ledger: ReviewLedger) -> tuple[Manifest, Counter[str]]:
+def measure(delivered: Delivered, upload: int, place: int, **measures: float) -> None:
+    """Replace what the validator has measured of one recording."""
+    found, clip = delivered.collection.state.uploads[upload].findings, ClipMeasures(seconds=1.0, **measures)
+    changed = (
+        replace(each, clip=clip.to_json().decode()) if at == place else each for at, each in enumerate(found.items)
+    )
+    delivered.collection.record(lambda _: [replace(found, items=tuple(changed))])
+
+
+def select(index: ItemIndex) -> tuple[Manifest, Counter[str]]:
     """Return the manifest of what a review keeps, and the reasons for which it leaves other items out."""
-    empty = Manifest(columns=delivery.columns, license="", rule="", entries=())
-    return apply_review(ledger, delivery.campaign, range(2**63), empty)
+    return select_items(index, Manifest(columns=index.collection.terms.columns, license="", rule="", entries=()))
 
 
 def save_moderator(folder: Path) -> str:

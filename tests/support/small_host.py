@@ -14,7 +14,7 @@ from harness.phone_page import open_page
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.collection.entries import Terms
 from hydra_node.collection.folder import Collection, Collections
-from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.index import final_index
 from hydra_node.datasets import items
 from hydra_node.gateway.people.access import AccessApi, HostedPeople
 from hydra_node.gateway.people.dictation import DictationApi
@@ -63,12 +63,11 @@ def small_host(folder: Path) -> Iterator[SmallHost]:
     with contextlib.closing(Background()) as background, PeopleStore.opened(folder / "people.sqlite") as book:
         host = SmallHost(Collections(folder), book)
         book.set_state([book.join(name, 1, 9) for name in ("Ada", "Bola")], PersonState.CONFIRMED)
-        ledger = ReviewLedger(folder / "reviews.sqlite", host.collections)
         dictation = DictationApi(book, lambda: next(iter(host.models), None))
         routes = [
             web.get("/data/campaigns", no_campaigns),
-            *GivenApi(host.collections, ledger, book).routes(),
-            *WritingApi(host.collections, ledger, book).routes(),
+            *GivenApi(host.collections, final_index, book).routes(),
+            *WritingApi(host.collections, final_index, book).routes(),
             *dictation.routes(),
         ]
         access = AccessApi(HostedPeople(book, {}.get, Wallet.create(), host.collections))

@@ -8,8 +8,8 @@ from os import PathLike
 from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
 
-from hydra_node.campaigns.archive import find_archived
 from hydra_node.campaigns.follow import resume, snapshot
+from hydra_node.campaigns.reviews import find_bought
 from hydra_node.campaigns.rounds import current_campaign, has_nothing_to_score
 from hydra_node.campaigns.snapshots import CampaignFailedError, read_collection
 from hydra_node.chain.contracts.client import ChainClient
@@ -114,7 +114,7 @@ def look_up(session: Session, source: Source) -> str:
     require_migrated(collections)
     collection = collections and collections.get(number)
     if not collection:
-        return _ask_network_or_archive(session, number)
+        return _ask_network_or_bought(session, number)
     if session.has_network and not (session.is_own_host_down or has_nothing_to_score(collection)):
         try:
             session.signer.history.refresh()
@@ -127,11 +127,11 @@ def look_up(session: Session, source: Source) -> str:
     return str(session.run(lambda report: read_collection(session, report, collection)))
 
 
-def _ask_network_or_archive(session: Session, number: int) -> str:
+def _ask_network_or_bought(session: Session, number: int) -> str:
     try:
         return _ask_network(session, number)
     except (RpcUnavailableError, NoNetworkError, WalletNotFoundError) as error:
-        collection = find_archived(session, number)
+        collection = find_bought(session, number)
         if collection is None:
             raise
         session.note(f"WARNING: going on with what {collection.path} holds, because: {error.what}")

@@ -9,14 +9,15 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from msgspec.structs import replace
-
 from hydra_node.campaigns.sentences import SentenceFinding, is_too_long, screen_sentences
-from hydra_node.collection.entries import Decided, Decision, Entry, PromptsChanged
+from hydra_node.collection.entries import Decided, Entry, PromptsChanged
 from hydra_node.collection.folder import Collection
+from hydra_node.collection.index import Tally, final_index
+from hydra_node.collection.review.decisions import correct_items
 from hydra_node.collection.state import CollectionState, Upload
+from hydra_node.collection.status import statuses, transcript_of
+from hydra_node.collection.texts import TextState
 from hydra_node.datasets import audio, items
-from hydra_node.datasets.campaign_manifest import Correction
 from hydra_node.datasets.columns import Column, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
@@ -25,6 +26,7 @@ from hydra_node.session.session import Session
 
 DEFAULT_DAYS = 7
 """How long a reopened collection takes uploads."""
+_RETIRED = "you have corrected or retired, and can offer again from the list of sentences"
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +36,7 @@ class Sentence:
     Attributes:
         index: Identifies the sentence for good.
         text: Its words.
-        recordings: How many items answer it, apart from the withdrawn ones.
+        recordings: How many items have it, also through a correction, apart from the withdrawn ones.
         is_retired: Whether it is no longer offered, as after its correction.
     """
 
@@ -52,14 +54,16 @@ def has_sentences(collection: Collection) -> bool:
 def list_sentences(collection: Collection) -> list[Sentence]:
     """Return all sentences that a collection has ever offered, by their index."""
     name, state = _column(collection).name, collection.state
-    counts = Counter({index: len(people) for index, people in state.answers().items()})
-    return [Sentence(at, row[name], counts[at], at in state.retired) for at, row in enumerate(state.prompts) if row]
+    counts = final_index(collection).tally(Tally.PROMPTS)
+    rows = ((at, row[name]) for at, row in enumerate(state.prompts) if row)
+    return [Sentence(at, text, counts[text], at in state.retired) for at, text in rows]
 
 
 def add_sentences(session: Session, collection: Collection, source: Sequence[str] | Path, options: ReadOptions) -> int:
     """Offer further sentences, which are typed or in a file as for `--prompts`, and return how many of them are new.
 
-    Blank ones are skipped. Those that are there already, or cannot be read aloud in time, are named and left out.
+    Blank ones are skipped. Those that the collection has or has had, or that cannot be read aloud in time, are named
+    and left out.
 
     Raises:
         InvalidDataError: None of them can be used.
@@ -73,12 +77,17 @@ def add_sentences(session: Session, collection: Collection, source: Sequence[str
         read = open_prompts(session, str(source), options, RowView(collection.terms.columns), [*filter(None, examples)])
         source = [read.row(index)[column.name] for index in range(len(read))]
     texts = [each.strip() for each in source if each.strip()]
-    faults = _find_faults(collection, texts)
+    # A file that is added again still has the mistakes that were mended, and the sentences that were retired.
+    retired = [each.text for each in list_sentences(collection) if each.is_retired]
+    is_back = [each is SentenceFinding.COPY for each in screen_sentences([*retired, *texts])[len(retired) :]]
+    is_repeated = [each is SentenceFinding.COPY for each in screen_sentences(texts)]
+    found = zip(_find_faults(collection, texts), is_back, is_repeated, strict=True)
+    faults = [fault or _RETIRED * (back and not repeated) for fault, back, repeated in found]
     for fault, count in Counter(filter(None, faults)).items():
         example = abbreviate([texts[faults.index(fault)]])
         session.note(f"left out sentences that {fault} ({count:,}), such as {example}")
     usable = [text for text, fault in zip(texts, faults, strict=True) if not fault]
-    if not usable and SentenceFinding.COPY not in faults:
+    if not usable and {SentenceFinding.COPY, _RETIRED}.isdisjoint(faults):
         raise InvalidDataError(f"all of these sentences {next(iter(faults), 'are blank')}", remedy="write others")
     return len(collection.change_prompts([items.encode([column], {column.name: each}) for each in usable]))
 
@@ -97,7 +106,7 @@ def correct_sentence(collection: Collection, index: int, text: str, *, apply_to_
     [corrected] = collection.change_prompts([items.encode([column], {column.name: text})], retired=[index])
 
     def corrections(state: CollectionState) -> list[Entry]:
-        changed = (_corrected(state, each, index, column.name, text) for each in collection.uploads())
+        changed = (_corrected(state, each, index, column.name, text) for each in collection.uploads() if each.rows)
         return [each for each in changed if each]
 
     if apply_to_recordings:
@@ -152,18 +161,11 @@ def _find_faults(collection: Collection, texts: Sequence[str], replaced: int | N
 def _corrected(state: CollectionState, upload: Upload, index: int, column: str, text: str) -> Decided | None:
     """Return an upload's decisions with `text` for each answer to a sentence, or None if it has no such answer.
 
-    An item that has its own correction keeps that, since somebody has listened to it.
+    An item that has its own correction, or a listener's text, keeps that, since somebody has listened to it.
     """
-    decided = upload.decided or Decided(upload=upload.number)
-    decisions = {each.item: each for each in decided.items}
     prompt = state.prompts[index]
     assert prompt is not None
-    for item, row in enumerate(upload.rows):
-        decision = decisions.get(item, Decision(item))
-        others = [each for each in decision.corrections if each.column != column]
-        shown = next((each.value for each in decision.corrections if each.column == column), row and row[column])
-        if row and shown == prompt[column]:
-            own = [Correction(column, row[column], text)] if text != row[column] else []
-            decisions[item] = replace(decision, corrections=tuple(sorted([*others, *own])))
-    changed = replace(decided, items=tuple(decisions[each] for each in sorted(decisions)))
-    return changed if changed != decided else None
+    rows = {place: each.row for place, each in enumerate(statuses(state, upload, ended=())) if each.row}
+    heard = (place for place in rows if transcript_of(state, rows[place], None).state is TextState.DISPUTED)
+    places = {place for place, row in rows.items() if row[column] == prompt[column] != text}.difference(heard)
+    return correct_items(state, upload, column, dict.fromkeys(places, text)) if places else None

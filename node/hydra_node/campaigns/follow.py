@@ -1,12 +1,12 @@
 """Follow a campaign: keep its review up to date, build a dataset from what it has accepted, and collect its refund."""
 
 import asyncio
-from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 from hydra_node.campaigns import intake, rounds
-from hydra_node.campaigns.archive import archive
-from hydra_node.campaigns.exchange import exchange_votes
+from hydra_node.campaigns.exchange import exchange_reviews
+from hydra_node.campaigns.reviews import Reviews
 from hydra_node.campaigns.snapshots import (
     CampaignFailedError,
     add_payloads,
@@ -14,26 +14,28 @@ from hydra_node.campaigns.snapshots import (
     read_collection,
     store_transcribed,
 )
-from hydra_node.chain.bindings.events import JobEnded, Revealed
+from hydra_node.chain.bindings.events import JobEnded, Revealed, Revoked
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards import RewardTree
 from hydra_node.chain.rpc import greeting
 from hydra_node.collection import transcribed
 from hydra_node.collection.folder import Collection
-from hydra_node.collection.review import indexing, marking, recording
-from hydra_node.collection.review.delivery import Delivery
-from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.index import ItemIndex
+from hydra_node.collection.review import marking
 from hydra_node.collection.review.screening import Screening
-from hydra_node.collection.review.submissions import Review, apply_review
+from hydra_node.collection.review.submissions import Review
+from hydra_node.collection.selection import count_withdrawn, select_items
+from hydra_node.collection.state import Upload
+from hydra_node.collection.tables import CollectionTables
 from hydra_node.datasets import campaign_manifest
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Manifest, Reference, load_reference
 from hydra_node.errors import HydraError
 from hydra_node.escrow.committee import recovery_for
 from hydra_node.escrow.sponsoring import collect_refund, hint_at_resuming, serve_inputs
 from hydra_node.events import Busy, Listener, Notice, Topic
+from hydra_node.ipfs.blockstore.offline import StoreClient
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.networks.own_host import own_collections
 from hydra_node.p2p.host import Host
@@ -47,23 +49,27 @@ from hydra_node.protocol.settlements import explain_missing_result
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
-from hydra_node.storage.withdrawals import find_withdrawn, manifest_without, network_name
+from hydra_node.storage.withdrawals import describe_withdrawn, find_withdrawn, manifest_without
 from hydra_node.system import power
 from hydra_node.system.terminal import pluralize
+
+_ALL_WITHDRAWN = "all accepted submissions were withdrawn"
 
 
 class _Received(NamedTuple):
     """What a sponsor's node holds of a campaign after it has fetched the latest submissions.
 
-    `screened` has the IDs of the submissions that are stored, and whose texts have been checked for personal data.
-    `scores` has the validators' final result, and is None while the campaign is open.
+    Attributes:
+        screened: The numbers of the uploads that were there when their texts were checked for hate speech.
+        scores: The validators' final result, or None while the campaign is open.
+        awaits_peers: Whether validators or a host's page may have news even if the chain has none.
     """
 
     policy: CampaignPolicy
-    delivery: Delivery
-    ledger: ReviewLedger
+    items: ItemIndex
     screened: set[int]
     scores: Scores | None
+    awaits_peers: bool
 
 
 async def resume(session: Session, report: Listener, number: int, *, wait: bool = True) -> Cid | None:
@@ -114,8 +120,20 @@ async def snapshot(session: Session, report: Listener, number: int) -> Cid:
 
 async def keep_review_current(client: ChainClient, host: Host, campaign: int, config: Config) -> None:
     """Keep downloading a campaign's new submissions and votes into its sponsor's review, until it ends."""
-    update = partial(_receive, client, host, campaign, config, lambda _event: None)  # commands report all of it again
-    await intake.repeat_update(update, is_over=lambda: lifecycle.job_state(client.history, campaign).ended_at)
+    history, reviews, seen = client.history, await asyncio.to_thread(Reviews.of, config.home, client), None
+
+    def version() -> object:
+        collection = reviews.folder.get(campaign)
+        events = [len(history.find(kind, job_id=campaign)) for kind in (Revealed, Revoked)]
+        return events, collection and collection.state.entries
+
+    async def update() -> None:
+        nonlocal seen
+        if (current := await asyncio.to_thread(version)) != seen:
+            received = await _receive(client, host, campaign, config, lambda _event: None)  # commands report it again
+            seen = None if received.awaits_peers else current
+
+    await intake.repeat_update(update, is_over=lambda: lifecycle.job_state(history, campaign).ended_at)
 
 
 def review(session: Session, number: int) -> Review:
@@ -126,30 +144,26 @@ def review(session: Session, number: int) -> Review:
     """
     client = session.signer
     client.history.refresh()
-    ledger = ReviewLedger.of(session.config.home, client)
-    collection = ledger.collection(number)
+    collection = Reviews.of(session.config.home, client).collection(number)
     is_hosted = session.host_key is not None
     names: dict[str, str] = client.rpc.request(greeting.NAMES) if is_hosted else {}
     campaign = rounds.current_campaign(client.history, collection) if collection else number
     if collection and campaign is None:  # the host has replaced the chain that knew it
-        delivery = Delivery.of(collection, client.address, WalletNode(session).folder)
-        ledger.add_delivery(delivery)
-        _keep_in_step(ledger, collection, client.history)
-        session.run(lambda report: Screening(delivery, ledger, session.config.moderation, report).run())
-        return Review(delivery, ledger, names, is_hosted)
+        index = rounds.current_index(client.history, collection)
+        session.run(lambda report: Screening(index, session.config.moderation, report).run())
+        return Review(index, names, is_hosted)
     assert campaign is not None
     if client.escrow.job(campaign).sponsor != client.address:
         raise HydraError(f"only its sponsor can review campaign {number}", remedy=f"see: hydra-node job show {number}")
 
     async def fetch(report: Listener) -> Review:
         async with WalletNode(session).guest(client) as host:
-            received = await _receive(client, host, campaign, session.config, report)
-            policy, delivery, *_ = received
+            policy, index, *_ = await _receive(client, host, campaign, session.config, report)
             try:
-                await asyncio.to_thread(marking.mark_contradictions, host.ipfs, policy, delivery, ledger, report)
+                await asyncio.to_thread(marking.mark_contradictions, host.ipfs, policy, index, report)
             except HydraError as error:  # the marks only advise
                 report(Notice(f"WARNING: the submissions were not compared with each other: {error}", job=number))
-        return Review(received.delivery, received.ledger, names, is_hosted)
+        return Review(index, names, is_hosted, StoreClient(host.store))
 
     return session.run(fetch)
 
@@ -181,34 +195,35 @@ async def keep_data(client: ChainClient, host: Host, campaign: int, config: Conf
 async def _build(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> Cid:
     """Bring a campaign's review up to date, store the dataset that it leaves, and report what was left out."""
     await asyncio.to_thread(client.history.refresh)
-    policy, delivery, ledger, screened, scores = await _receive(client, host, campaign, config, report)
-    # Withdrawn submissions are removed last, so that the manifest's `selection` does not depend on them.
-    query = "SELECT submission FROM submissions WHERE campaign = ? AND is_withdrawn"
-    submissions = screened | {
-        row["submission"] for row in await asyncio.to_thread(ledger.read, query, delivery.campaign)
-    }
-    empty = await asyncio.to_thread(_empty_manifest, client, host, policy, scores, delivery.collection)
-    manifest, left_out = await asyncio.to_thread(apply_review, ledger, delivery.campaign, submissions, empty)
-    if collection := delivery.collection:
-        manifest, disputed = transcribed.with_corrections(collection, manifest)
-        left_out += disputed
-        if transcribed.needs_own_dataset(collection):
-            return await store_transcribed(host, collection, manifest, left_out, home=config.home, report=report)
+    policy, index, screened, scores, _ = await _receive(client, host, campaign, config, report)
+    collection, history = index.collection, client.history
+
+    def is_wanted(upload: Upload) -> bool:
+        # A chain that is reorganized or restored forgets submissions, which nobody could then withdraw.
+        is_known = not collection.terms.is_bought or history.latest(Revealed, submission_id=upload.id_in(campaign))
+        return upload.number in screened and bool(is_known)
+
+    empty = await asyncio.to_thread(_empty_manifest, host, policy, scores, collection)
+    manifest, left_out = await asyncio.to_thread(select_items, index, empty, is_wanted)
+    if transcribed.needs_own_dataset(collection):
+        return await store_transcribed(host, collection, manifest, left_out, home=config.home, report=report)
+    withdrawn, submissions = await asyncio.to_thread(count_withdrawn, collection.state)
+    if withdrawn:
+        report(describe_withdrawn(withdrawn, submissions))
     if not manifest.entries and not left_out:
-        raise _failure(client, campaign, "nothing was accepted")
+        raise _failure(client, campaign, _ALL_WITHDRAWN if withdrawn else "nothing was accepted")
     reasons = describe_left_out(left_out)
     remedy = f"to see or restore them, run: {client.command(f'campaign review {campaign}')}"
-    if client.sender is not None and client.address != delivery.sponsor:
+    if client.sender is not None and client.address != lifecycle.opening_event(history, campaign).sponsor:
         remedy = "only the campaign's sponsor can restore them"
     if not manifest.entries:
         raise CampaignFailedError(f"all items of campaign {campaign} are left out ({reasons})", remedy=remedy)
-    manifest = await asyncio.to_thread(_without_withdrawn, client, host, campaign, manifest, report, ledger=ledger)
-    if collection:
-        manifest = await asyncio.to_thread(add_payloads, host, collection, manifest, report)
+    manifest = await asyncio.to_thread(_without_withdrawn, client, host, campaign, manifest, report, home=config.home)
+    manifest = await asyncio.to_thread(add_payloads, host, collection, manifest, report)
     if left_out:
         text = f"left out {pluralize(left_out.total(), 'item')} ({reasons}); {remedy}"
         report(Notice(text, job=campaign))
-    marked = await asyncio.to_thread(marking.count_undecided, ledger, delivery.campaign)
+    marked = await asyncio.to_thread(marking.count_undecided, collection)
     _report_undecided(client, campaign, manifest, marked, report)
 
     cid = await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
@@ -247,51 +262,41 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
     await require_reader(host, client, campaign)
     has_ended = lifecycle.job_state(client.history, campaign).ended_at
     result = final_result(client.history, campaign) if has_ended else None
-    ledger = await asyncio.to_thread(ReviewLedger.of, config.home, client)
-    if has_ended and result is None and not ledger.collection(campaign):
+    reviews = await asyncio.to_thread(Reviews.of, config.home, client)
+    if has_ended and result is None and not reviews.collection(campaign):
         raise _failure(client, campaign, lifecycle.end_reason(client.history, campaign))
     source = policy_source(client.history, campaign)
     policy = await asyncio.to_thread(download_policy, host.ipfs, *source, timeout=None)
-    collection = None
-    if ledger.collections:
-        opening = (ledger.collections, client, host.ipfs, campaign, policy)
-        collection = await asyncio.to_thread(rounds.open_collection, *opening)
-    delivery = intake.delivery_of(client, host, campaign, policy, collection)
-    await intake.receive_checks(client, host, campaign, delivery, ledger)
-    await asyncio.to_thread(_keep_in_step, ledger, collection, client.history)
+    opening = (reviews.folder, client, host.ipfs, campaign, policy)
+    collection = await asyncio.to_thread(rounds.open_collection, *opening, is_bought=not reviews.is_own_host)
+    await asyncio.to_thread(intake.take_submissions, collection, client.history, reviews.earlier)
+    await intake.receive_checks(client, host, campaign, collection)
 
-    member = host.node.admission.own_entry if host.node.admission else None
-    has_listeners = member is not None and member.account == delivery.sponsor and delivery.has_recordings
-    if has_listeners and not collection and not await exchange_votes(host, ledger, campaign):
-        text = "WARNING: the host's page does not answer, so the latest votes of listeners may be missing"
-        report(Notice(text, job=campaign))
-
-    # A host that has restored a backup no longer knows the later submissions, which could then not be withdrawn.
-    revealed = {event.submission_id for event in client.history.find(Revealed, job_id=campaign)}
-    scores = None
+    index, scores = rounds.current_index(client.history, collection), None
     with explain_missing_result(client.history, campaign, f"the data of campaign {campaign}"):
         if result:
             scores = await asyncio.to_thread(_store_result, host, campaign, result)
-            await asyncio.to_thread(intake.add_scores, ledger, campaign, scores)
-        await intake.store_payloads(host, delivery, ledger, revealed, report, is_final=result is not None)
-    await asyncio.to_thread(_keep_in_step, ledger, collection, client.history)
-    query = "SELECT submission FROM submissions WHERE campaign = ? AND is_stored AND NOT is_withdrawn"
-    rows = await asyncio.to_thread(ledger.read, query, delivery.campaign)
-    stored = {submission for (submission,) in rows if collection or submission in revealed}
-    await Screening(delivery, ledger, config.moderation, report).run()
-    if collection and delivery.has_texts:
-        await asyncio.to_thread(recording.record_news, ledger, collection)
-    if result and ledger.bought and client.sender and client.address == delivery.sponsor:
-        await asyncio.to_thread(archive, client, host.ipfs, ledger, delivery, policy)
-    return _Received(policy, delivery, ledger, stored, scores)
+            await asyncio.to_thread(intake.take_scores, collection, campaign, scores)
+        is_whole = await intake.store_payloads(host, index, campaign, report, is_final=result is not None)
+
+    member = host.node.admission.own_entry if host.node.admission else None
+    is_sponsor = member is not None and member.account == lifecycle.opening_event(client.history, campaign).sponsor
+    asks_page = is_sponsor and not reviews.is_own_host
+    if asks_page and not await exchange_reviews(host, collection, campaign):
+        text = "WARNING: the host's page does not answer, so it may lack your decisions, and you its people's votes"
+        report(Notice(text, job=campaign))
+
+    screened = {each.upload.number for each in await asyncio.to_thread(index.listed)}
+    await Screening(index, config.moderation, report).run()
+    if result and not reviews.is_own_host:  # a host's page keeps the tables of its own collections
+        await asyncio.to_thread(_finish_bought, index)
+    return _Received(policy, index, screened, scores, asks_page or not is_whole or bool(collection.state.unchecked))
 
 
-def _keep_in_step(ledger: ReviewLedger, collection: Collection | None, history: EventStore) -> None:
-    """On a host, give the review's database what the collection's record knows, and the record what is new."""
-    if collection:
-        indexing.index(ledger, collection, rounds.running_campaigns(history, collection))
-        intake.update_doubts(ledger, collection.terms.campaign)
-        recording.record_news(ledger, collection)
+def _finish_bought(index: ItemIndex) -> None:
+    index.collection.close()
+    index.collection.erase_withdrawn()  # which also mends the record, and finishes what a crash has interrupted
+    CollectionTables(index.collection, index.ended).write()
 
 
 def _store_result(host: Host, campaign: int, result: Result) -> Scores:
@@ -305,13 +310,13 @@ def _store_result(host: Host, campaign: int, result: Result) -> Scores:
 
 
 def _without_withdrawn(
-    client: ChainClient, host: Host, campaign: int, manifest: Manifest, report: Listener, *, ledger: ReviewLedger
+    client: ChainClient, host: Host, campaign: int, manifest: Manifest, report: Listener, *, home: Path
 ) -> Manifest:
-    """Omit withdrawn submissions, also from the reference. Their data may be gone."""
-    withdrawn = find_withdrawn(client, manifest.lineage, report, ledger.collections)
+    """Omit the sponsor's examples that are withdrawn from an earlier campaign, and what was withdrawn just now."""
+    withdrawn = find_withdrawn(client, manifest.lineage, report, own_collections(home, client.rpc.host_key))
     remaining = manifest_without(host.ipfs, manifest, withdrawn)
     if not remaining.entries:
-        raise _failure(client, campaign, "all accepted submissions were withdrawn")
+        raise _failure(client, campaign, _ALL_WITHDRAWN)
     return remaining
 
 
@@ -327,9 +332,7 @@ def _failure(client: ChainClient, campaign: int, reason: str) -> CampaignFailedE
     )
 
 
-def _empty_manifest(
-    client: ChainClient, host: Host, policy: CampaignPolicy, scores: Scores | None, collection: Collection | None
-) -> Manifest:
+def _empty_manifest(host: Host, policy: CampaignPolicy, scores: Scores | None, collection: Collection) -> Manifest:
     """Return the manifest of a campaign's dataset with its columns, terms and examples, but without any submission."""
     reference = None
     if policy.reference:
@@ -342,7 +345,7 @@ def _empty_manifest(
         license=policy.license,
         consent=policy.consent,
         languages=policy.languages,
-        network=collection.terms.network if collection else network_name(client),
+        network=collection.terms.network,
         rule=scores.rule if scores else "",
         entries=(),
         groups=scores.groups if scores else (),

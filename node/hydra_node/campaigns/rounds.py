@@ -7,12 +7,15 @@ refresh of that history.
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from hydra_node.chain.bindings.events import Committed, JobOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state, opening_event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.collection.entries import Closed, Round, Terms
 from hydra_node.collection.folder import Collection, Collections
+from hydra_node.collection.index import ItemIndex, index_of
 from hydra_node.collection.state import CollectionState, Upload
 from hydra_node.datasets.campaign_manifest import load_reference
 from hydra_node.ipfs.blocks import Blocks
@@ -43,6 +46,17 @@ def running_campaigns(history: EventStore, collection: Collection) -> list[int]:
     """Return the IDs of those of a collection's campaigns that are on this chain, and have not ended."""
     known = (each for each in collection.state.campaigns if history.latest(JobOpened, job_id=each))
     return [each for each in known if not job_state(history, each).ended_at]
+
+
+def ended_campaigns(history: EventStore, collection: Collection) -> frozenset[int]:
+    """Return the IDs of those of a collection's campaigns that have ended, or were on a chain that is replaced."""
+    campaigns = collection.state.campaigns  # first, so that one which begins meanwhile is not among them
+    return frozenset(campaigns).difference(running_campaigns(history, collection))
+
+
+def current_index(history: EventStore, collection: Collection) -> ItemIndex:
+    """Return the index of a collection's items, in which those wait that a running campaign has yet to check."""
+    return index_of(collection, ended_campaigns(history, collection))
 
 
 def has_closed(history: EventStore, campaign: int) -> bool:
@@ -98,11 +112,17 @@ def close_if_over(history: EventStore, collection: Collection) -> None:
 
 
 def open_collection(
-    collections: Collections, client: ChainClient, ipfs: Blocks, campaign: int, policy: CampaignPolicy
+    collections: Collections,
+    client: ChainClient,
+    ipfs: Blocks,
+    campaign: int,
+    policy: CampaignPolicy,
+    *,
+    is_bought: bool = False,
 ) -> Collection:
     """Return the collection that a campaign serves: the one that has planned it, or else its own. Blocking.
 
-    A new one gets the terms, the prompts and the examples of the campaign's `policy`.
+    A new one gets the terms, the prompts and the examples of the campaign's `policy`. See `Terms` for `is_bought`.
     """
     opened = opening_event(client.history, campaign)
     plan = (opened.sponsor, opened.terms.spec_hash.hex())
@@ -114,7 +134,7 @@ def open_collection(
         return (is_planned and campaign > state.campaigns[-1]) or campaign in state.campaigns
 
     collection = next((each for each in collections.all() if is_served(each.state)), None)
-    collection = collection or collections.create(_terms(client, campaign, policy))
+    collection = collection or collections.create(replace(_terms(client, campaign, policy), is_bought=is_bought))
     if policy.reference and collection.state.examples is None:
         examples = load_reference(ipfs, policy.columns, Cid.parse(policy.reference))
         collection.add_examples(examples, policy.reference_lineage, policy.reference)

@@ -6,15 +6,11 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from hydra_node.campaigns import intake
 from hydra_node.collection import transcribed
 from hydra_node.collection.files import DamagedFileError
 from hydra_node.collection.folder import Collection
-from hydra_node.collection.review import indexing
-from hydra_node.collection.review.delivery import Delivery
-from hydra_node.collection.review.ledger import ReviewLedger
-from hydra_node.collection.review.screening import NO_MODEL, Screening
-from hydra_node.collection.review.submissions import IN_DATASET, apply_review
+from hydra_node.collection.index import Tally, final_index
+from hydra_node.collection.selection import select_items
 from hydra_node.datasets import campaign_manifest, items
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.campaign_manifest import CheckResult, Manifest, ManifestEntry, Reference
@@ -25,7 +21,6 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
-from hydra_node.system.sandbox.scratch import temporary_folder
 from hydra_node.system.terminal import pluralize
 
 
@@ -40,18 +35,9 @@ async def read_collection(session: Session, report: Listener, collection: Collec
         CampaignFailedError: No item is kept.
     """
     terms = collection.terms
-    with temporary_folder() as scratch:
-        ledger = ReviewLedger(scratch / "index.sqlite")
-        delivery = Delivery.of(collection, terms.sponsor, scratch)
-        await asyncio.to_thread(indexing.index, ledger, collection, running=())
-        await asyncio.to_thread(intake.update_doubts, ledger, terms.campaign)
-        await Screening(delivery, ledger, NO_MODEL, report).find_personal_data()
-        names = ("columns", "license", "consent", "languages", "network", "prompted")
-        empty = Manifest(**{name: getattr(terms, name) for name in names}, rule="", entries=())
-        kept = {row[0] for row in ledger.read("SELECT submission FROM submissions")}
-        manifest, left_out = await asyncio.to_thread(apply_review, ledger, terms.campaign, kept, empty)
-    manifest, disputed = transcribed.with_corrections(collection, manifest)
-    left_out += disputed
+    names = ("columns", "license", "consent", "languages", "network", "prompted")
+    empty = Manifest(**{name: getattr(terms, name) for name in names}, rule="", entries=())
+    manifest, left_out = await asyncio.to_thread(select_items, final_index(collection), empty)
     async with WalletNode(session).unconnected() as host:
         if transcribed.needs_own_dataset(collection):
             return await store_transcribed(
@@ -100,10 +86,7 @@ async def store_transcribed(
 
 def count_kept(collection: Collection) -> int:
     """Return how many items of a collection are neither withdrawn nor left out by its review."""
-    with temporary_folder() as scratch:
-        ledger = ReviewLedger(scratch / "index.sqlite")
-        indexing.index(ledger, collection, running=())
-        return int(ledger.read("SELECT count(*) FROM reviewed WHERE state IN (?, ?)", *IN_DATASET)[0][0])
+    return final_index(collection).tally(Tally.KEPT).total()
 
 
 def describe_left_out(left_out: Counter[str]) -> str:

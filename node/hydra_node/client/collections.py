@@ -79,7 +79,6 @@ class HostedCollection:
         """Return the collection's title, size and state."""
         collection = self._collection
         state, uploads = collection.state, collection.uploads()
-        set_aside = [(each, each.withdrawn) for each in uploads if each.withdrawn and collection.is_set_aside(each)]
         return CollectionSummary(
             number=self.number,
             title=collection.terms.title,
@@ -89,7 +88,7 @@ class HostedCollection:
             items_wanted=state.items_wanted,
             has_sentences=editing.has_sentences(collection),
             license=collection.terms.license,
-            withdrawn_items=sum(each.received.items - len(withdrawn.stayed) for each, withdrawn in set_aside),
+            withdrawn_items=collection.count_set_aside(),
         )
 
     def sentences(self) -> list[Sentence]:

@@ -22,7 +22,7 @@ from hydra_node.collection.entries import (
     Written,
 )
 from hydra_node.collection.folder import TABLE_FILE, TEXTS_TABLE_FILE, Collection
-from hydra_node.collection.record import NAMES, RecordFiles
+from hydra_node.collection.record import NAMES, read_entries
 from hydra_node.collection.state import CollectionState, Upload
 from hydra_node.datasets.columns import Column
 from hydra_node.system import filesystem
@@ -66,7 +66,7 @@ def merge(collection: Collection, copy: Collection) -> None:
     """
 
     def missing(state: CollectionState) -> list[Entry]:
-        own = RecordFiles(collection.path).read()[0]
+        own = read_entries(collection.path)
         entries = _missing_entries(own, state, copy)
         merged = CollectionState()
         for entry in (*own, *entries):
@@ -76,8 +76,8 @@ def merge(collection: Collection, copy: Collection) -> None:
             if not files.is_intact(collection.path, columns, row) and files.is_intact(copy.path, columns, row):
                 names = files.paths_in(columns, [row])
                 files.write(collection.path, {name: filesystem.read_shared(copy.path / name) for name in names})
-        clips = merged.clips()  # the copy may have the texts of what has been withdrawn here
-        return [each for each in entries if not isinstance(each, Drafted | Written) or each.clip in clips]
+        # The copy may have the texts of what has been withdrawn here.
+        return [each for each in entries if not isinstance(each, Drafted | Written) or merged.has_clip(each.clip)]
 
     collection.record(missing, is_atomic=True)
     collection.finish_withdrawals()
@@ -104,7 +104,7 @@ def _missing_entries(own: Sequence[Entry], state: CollectionState, copy: Collect
             parts += copy.part_of(upload, new, number) if new else []
     renumbered = [
         replace(each, upload=numbers[each.upload]) if isinstance(each, AboutUpload) else each
-        for each in RecordFiles(copy.path).read()[0]
+        for each in read_entries(copy.path)
         if not isinstance(each, AboutUpload) or each.upload in numbers
     ]
     gone = {each.number for each in uploads if each.withdrawn}

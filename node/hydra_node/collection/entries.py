@@ -4,7 +4,7 @@ An *upload* is the items that one person has sent at once. A collection numbers 
 chain ever learns of them. Of several entries of one kind about one upload, the last one holds.
 """
 
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -12,7 +12,7 @@ from hydra_node.datasets.campaign_manifest import Correction
 from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.lineage import Lineage
 
-FORMAT = 1
+FORMAT = 2
 """The version of a collection's layout and entries, which every line of its record states."""
 
 StoredRow = dict[str, Any] | None
@@ -31,6 +31,8 @@ class Terms(_Entry, frozen=True, kw_only=True):
         network: The name of that campaign's chain and contracts.
         sponsor: The account that has opened that campaign.
         prompted: The columns that the sponsor supplies, such as the sentence to read.
+        is_bought: Whether it follows a campaign on another machine's chain. Only what validators accept counts in such
+            a collection, whereas a host's own also keeps what no validator has scored.
     """
 
     campaign: int
@@ -42,6 +44,22 @@ class Terms(_Entry, frozen=True, kw_only=True):
     consent: str
     languages: tuple[str, ...] = ()
     prompted: tuple[str, ...] = ()
+    is_bought: bool = False
+
+    @property
+    def contributed_columns(self) -> list[Column]:
+        """The columns that contributors fill in, as opposed to those that the sponsor supplies as prompts."""
+        return [column for column in self.columns if column.name not in self.prompted]
+
+    @property
+    def has_texts(self) -> bool:
+        """Whether contributors write texts or chat messages, which then need checking for hate speech."""
+        return any(column.kind in ("text", "messages") for column in self.contributed_columns)
+
+    @property
+    def has_recordings(self) -> bool:
+        """Whether contributors record clips, which listeners can then check."""
+        return self.recording_column in self.contributed_columns
 
     @property
     def recording_column(self) -> Column | None:
@@ -135,7 +153,7 @@ class AboutUpload(_Entry, frozen=True, kw_only=True):
 
 
 class Items(AboutUpload, frozen=True, kw_only=True):
-    """The items of an upload. This is apart from `Arrived`, so that a withdrawal can erase it."""
+    """The items of an upload, which the next `Arrived` stores. They are apart, so that a withdrawal can erase them."""
 
     rows: tuple[StoredRow, ...]
 
@@ -145,13 +163,15 @@ class Arrived(AboutUpload, frozen=True, kw_only=True):
 
     Attributes:
         contributor: The account of the person who gave it, who has thereby accepted the `Terms`.
-        payload: The CID of the items as they were sent, by which a withdrawal finds other copies.
+        payload: The CID of the items as they were sent, by which a withdrawal finds other copies. It is "" while the
+            collection knows the upload only from a chain, on which anybody can name any CID.
         commitment: The hash under which the upload is announced on the chain, in hexadecimal.
         items: The number of items.
         time: When it arrived, in Unix seconds.
         origins: If its items are from an earlier upload that was withdrawn in part or brought back: for each, the first
             commitment of the upload with which it arrived, and its index there.
         undos: How often a withdrawal of its items has been undone.
+        seconds: The length of each item's recording, if the items have one.
     """
 
     contributor: str
@@ -161,13 +181,20 @@ class Arrived(AboutUpload, frozen=True, kw_only=True):
     time: int
     origins: tuple[tuple[str, int], ...] = ()
     undos: int = 0
+    seconds: tuple[float, ...] = ()
 
 
 class Submitted(AboutUpload, frozen=True, kw_only=True):
-    """The chain has an upload under the ID `submission`, and has admitted it with the key `invitation`, if any."""
+    """The chain has an upload under the ID `submission`.
+
+    Attributes:
+        invitation: The key with which the chain has admitted it, if any.
+        payload: The CID that the chain names for its items.
+    """
 
     submission: int
     invitation: str = ""
+    payload: str = ""
 
 
 class ItemFindings(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -208,8 +235,18 @@ class Assessed(AboutUpload, frozen=True, kw_only=True):
     paid_wei: str | None = None
 
 
+class Screened(AboutUpload, frozen=True, kw_only=True):
+    """What a search of an upload's texts has found, by the item's index. `kind` is a field of `ItemFindings`."""
+
+    kind: Literal["personal_data", "moderation"]
+    flags: dict[int, str]
+
+
 class Decision(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The sponsor's `verdict` on one item, which is "keep" or a reason to drop it, and its `corrections`."""
+    """The sponsor's `verdict` on one item, which is "keep" or a reason to drop it, and its `corrections`.
+
+    A correction overrules what listeners have written, even if its value is the original one.
+    """
 
     item: int
     verdict: str | None = None
@@ -224,15 +261,16 @@ class Decided(AboutUpload, frozen=True, kw_only=True):
 
 
 class ClipVote(msgspec.Struct, frozen=True, order=True):
-    """The `verdict` of the account `listener` on one recording, which is "keep" or a reason to drop it."""
+    """The `verdict` of the account `listener` on one recording, at the Unix `time`. See `status.ItemVerdict`."""
 
     item: int
     listener: str
     verdict: str
+    time: int = 0
 
 
 class Voted(AboutUpload, frozen=True, kw_only=True):
-    """All votes that count on the recordings of an upload."""
+    """All votes on the recordings of an upload, including the skips."""
 
     votes: tuple[ClipVote, ...] = ()
 
@@ -240,11 +278,13 @@ class Voted(AboutUpload, frozen=True, kw_only=True):
 class UploadWithdrawn(AboutUpload, frozen=True, kw_only=True, tag="withdrawn"):
     """The person who gave an upload has taken it back at the Unix `time`, apart from the items that have `stayed`.
 
-    Those are given by their indices, and have become an upload of their own.
+    Those are given by their indices, and have become an upload of their own. `selected` is what the upload had in
+    the dataset, as `status.selected` returns it, so that a dataset's identity outlasts the withdrawal.
     """
 
     time: int
     stayed: tuple[int, ...] = ()
+    selected: tuple[tuple[int, str | None], ...] | None = None
 
 
 class ArchivePart(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -326,7 +366,7 @@ class Written(_Entry, frozen=True, kw_only=True):
 
 
 class AuthorsIgnored(_Entry, frozen=True, kw_only=True, tag="ignored"):
-    """The `accounts` of the people whose texts do not count, because the organizer has removed them."""
+    """The `accounts` of the people whose texts and votes do not count, because the organizer has removed them."""
 
     accounts: tuple[str, ...] = ()
 
@@ -337,6 +377,18 @@ class ConsentSpoken(_Entry, frozen=True, kw_only=True, tag="consent"):
     clips: tuple[str, ...] = ()
 
 
+class Erased(msgspec.Struct, frozen=True):
+    """Another thread or process has erased entries that a reader has seen. This is never stored itself.
+
+    Attributes:
+        uploads: The numbers of the withdrawn uploads whose items and decisions are gone.
+        clips: The files whose drafts and texts are gone.
+    """
+
+    uploads: frozenset[int]
+    clips: frozenset[str]
+
+
 TextEntry = Archived | ArchiveRemoved | Drafted | Written | AuthorsIgnored
-UploadEntry = Items | Arrived | Submitted | Assessed | Decided | Voted | UploadWithdrawn
+UploadEntry = Items | Arrived | Submitted | Assessed | Screened | Decided | Voted | UploadWithdrawn
 Entry = Terms | Examples | Closed | NextRound | Round | PromptsChanged | ConsentSpoken | UploadEntry | TextEntry

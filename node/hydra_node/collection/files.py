@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from hydra_node.collection.entries import StoredRow
+from hydra_node.collection.entries import StoredRow, Terms
 from hydra_node.datasets import audio, cells, images, items
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import InvalidDataError
@@ -88,6 +88,25 @@ def paths_in(columns: Sequence[Column], rows: Sequence[StoredRow]) -> Iterator[s
     """
     for row in filter(None, rows):
         yield from filter(_is_own_path, (row[column.name] for column in columns if column.kind in _SUFFIXES))
+
+
+def have_files(columns: Sequence[Column]) -> bool:
+    """Return whether the cells of any of some columns are stored as files."""
+    return any(column.kind in _SUFFIXES for column in columns)
+
+
+def seconds_of(terms: Terms, found: Sequence[items.Item]) -> tuple[float, ...]:
+    """Return the length of each item's recording, which is 0 for a malformed item, or none if the items have none."""
+    if not (column := terms.recording_column):
+        return ()
+
+    def seconds(item: items.Item) -> float:
+        try:
+            return len(audio.from_bytes(items.split(terms.columns, item)[column.name] or b"")) / audio.SAMPLE_RATE
+        except InvalidDataError, ValueError:
+            return 0.0
+
+    return tuple(map(seconds, found))
 
 
 def is_intact(folder: Path, columns: Sequence[Column], row: StoredRow) -> bool:

@@ -5,6 +5,7 @@ collections/N/record.copy.jsonl   the same again
 collections/N/files/              one file for each recording or photo
 collections/N/metadata.csv        a table of the items, for people; Hydra never reads it
 collections/N/transcripts.csv     likewise for the drafts and texts of the recordings that came without a text
+collections/N/comparisons.json    a cache of which submissions contradict the others
 withdrawn/N/UPLOAD/               a withdrawn upload and its files, until `SET_ASIDE_SECONDS` have passed
 """
 
@@ -13,7 +14,7 @@ import logging
 import secrets
 import threading
 import time
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import compress
 from pathlib import Path
@@ -22,17 +23,15 @@ import msgspec
 from filelock import FileLock
 from msgspec.structs import replace
 
-from hydra_node.collection import files
+from hydra_node.collection import files, status
 from hydra_node.collection.entries import (
     Archived,
     Arrived,
-    Assessed,
     Closed,
     Decided,
     Drafted,
     Entry,
     Examples,
-    ItemFindings,
     Items,
     PromptsChanged,
     StoredRow,
@@ -57,6 +56,7 @@ MAX_UNDOS = 3
 LOCK_FILE = "lock"
 TABLE_FILE = "metadata.csv"
 TEXTS_TABLE_FILE = "transcripts.csv"
+_TEMPORARY = ".*.new"
 _UPLOAD_FILE, _TEXTS_FILE = "upload.json", "texts.json"
 
 _log = logging.getLogger(__name__)
@@ -121,15 +121,22 @@ class Collection:
 
     def rows_with_files(self, state: CollectionState) -> Iterator[tuple[Sequence[Column], StoredRow]]:
         """Yield every row that may name a file in a `state` of the collection, each after its columns."""
-        columns, prompted = self.terms.columns, self.prompt_columns
-        yield from ((columns, row) for upload in list(state.uploads.values()) for row in upload.rows)
-        yield from ((columns, row) for row in (state.examples.rows if state.examples else ()))
-        yield from ((prompted, row) for row in state.prompts)
-        yield from (([files.CLIP], row) for row in files.rows_of([*state.texts.archive_clips(), *state.spoken_consent]))
+        yield from ((self.terms.columns, row) for upload in list(state.uploads.values()) for row in upload.rows)
+        yield from (([files.CLIP], row) for row in files.rows_of(state.texts.archive_clips()))
+        yield from self._sponsors_rows(state)
 
-    def files_in_use(self) -> set[str]:
-        """Return the paths of the files of all that the collection holds now."""
-        return {name for columns, row in self.rows_with_files(self.state) for name in files.paths_in(columns, [row])}
+    def unused(self, names: Iterable[str]) -> set[str]:
+        """Return those of some files' paths that nothing in the collection has now."""
+        state = self.state
+        own = {name for columns, row in self._sponsors_rows(state) for name in files.paths_in(columns, [row])}
+        return {each for each in names if not (each in own or each in state.texts.places or state.with_file(each))}
+
+    def _sponsors_rows(self, state: CollectionState) -> Iterator[tuple[Sequence[Column], StoredRow]]:
+        columns, prompted = self.terms.columns, self.prompt_columns
+        yield from ((columns, row) for row in (state.examples.rows if state.examples else ()))
+        if files.have_files(prompted):  # or else they may be many thousands of sentences
+            yield from ((prompted, row) for row in state.prompts)
+        yield from (([files.CLIP], row) for row in files.rows_of(state.spoken_consent))
 
     def read(self, row: StoredRow) -> Item:
         """Return the item of an upload's or an example's `row`, bit for bit. Raises DamagedFileError."""
@@ -178,7 +185,7 @@ class Collection:
     def record(self, decide: Callable[[CollectionState], Sequence[Entry]], *, is_atomic: bool = False) -> None:
         """Add the entries that `decide` returns for the current state, which nobody else can change meanwhile.
 
-        With `is_atomic`, a crash leaves all of them or none, which takes longer.
+        With `is_atomic`, a crash leaves all of them or none.
         """
         with self._locked():
             self._append(decide(self.state), is_atomic=is_atomic)
@@ -218,7 +225,7 @@ class Collection:
                 raise CollectionClosedError(
                     f"campaign {self.terms.campaign} is not accepting data through this gateway"
                 )
-            number = max(state.uploads, default=0) + 1
+            number = state.next_number
             received = Arrived(
                 upload=number,
                 contributor=contributor,
@@ -226,11 +233,29 @@ class Collection:
                 commitment=commitment.hex(),
                 items=len(found),
                 time=int(time.time()),
+                seconds=files.seconds_of(self.terms, found),
             )
             # The files come first, so that the record never names one that a crash has lost.
             files.write(self.path, contents)
-            self._append([Items(upload=number, rows=rows), received])
+            self._append([Items(upload=number, rows=rows), received], is_atomic=True)
             return self.state.uploads[number]
+
+    def store(self, fetched: Mapping[int, Sequence[Item]]) -> None:
+        """Store the items of uploads that have come through a chain, by their numbers. A withdrawn one is skipped."""
+        encoded = {number: self._encode(found) for number, found in fetched.items()}
+
+        def entries(state: CollectionState) -> Iterator[Entry]:
+            for number, (rows, contents) in encoded.items():
+                upload = state.uploads[number]
+                if upload.submitted and not upload.withdrawn:
+                    files.write(self.path, contents)
+                    payload = upload.received.payload or upload.submitted.payload
+                    yield Items(upload=number, rows=rows)
+                    yield replace(
+                        upload.received, payload=payload, seconds=files.seconds_of(self.terms, fetched[number])
+                    )
+
+        self.record(lambda state: list(entries(state)), is_atomic=True)
 
     def announce(self, number: int, payload: str, commitment: bytes) -> None:
         """Note the CID and the hash with which an upload that no campaign has taken is announced to one now."""
@@ -261,14 +286,20 @@ class Collection:
             if not indices or not set(indices) <= set(range(len(upload.rows))):
                 raise HydraError("the submission has no such item", remedy="reload the page")
             stayed = tuple(each for each in range(len(upload.rows)) if each not in indices)
-            rest = self.part_of(self._with_final_pay(upload), stayed, max(self.state.uploads) + 1) if stayed else []
+            rest = self.part_of(self._with_final_pay(upload), stayed, self.state.next_number) if stayed else []
             self._append([*rest, self._put_aside(upload, stayed)], is_atomic=True)
             self._finish_withdrawals()
-            return self.uploads()[-1] if stayed else None
+            return self._latest() if stayed else None
 
     def is_set_aside(self, upload: Upload) -> bool:
         """Return whether the items of a withdrawn upload are neither erased yet nor brought back."""
         return (self._set_aside / str(upload.number) / _UPLOAD_FILE).exists()
+
+    def count_set_aside(self) -> int:
+        """Return how many withdrawn items are neither erased yet nor brought back."""
+        state, names = self.state, (each.parent.name for each in self._set_aside.glob(f"*/{_UPLOAD_FILE}"))
+        uploads = filter(None, (state.uploads.get(int(each)) for each in names if each.isdecimal()))
+        return sum(each.received.items - len(each.withdrawn.stayed) for each in uploads if each.withdrawn)
 
     def undo_until(self, upload: Upload) -> int:
         """Return the Unix time until which the withdrawal of an upload can be undone, or 0 if it cannot."""
@@ -304,13 +335,17 @@ class Collection:
                 # An equal upload that was withdrawn later has taken the file into its own folder.
                 if source := next(self._set_aside.glob(f"*/{Path(name).name}"), None):
                     files.write(self.path, {name: filesystem.read_shared(source)})
-            entries = self.part_of(upload, indices, max(self.state.uploads) + 1, undos=1)
+            entries = self.part_of(upload, indices, self.state.next_number, undos=1)
             [arrived] = (each for each in entries if isinstance(each, Arrived))
             same = self.state.with_payload(arrived.payload)  # given again, or brought back just before a crash
             known = [each for each in same if each.received.contributor == arrived.contributor]
             self._append([] if known else [*entries, *self._texts_set_aside(names)], is_atomic=True)
             filesystem.remove(folder / _UPLOAD_FILE)
-            return known[0] if known else self.uploads()[-1]
+            return known[0] if known else self._latest()
+
+    def _latest(self) -> Upload:
+        state = self.state
+        return state.uploads[state.next_number - 1]
 
     def _texts_set_aside(self, clips: Container[str]) -> list[Entry]:
         """Return the drafts and texts that withdrawals have set aside for some clips, if the record has none."""
@@ -363,20 +398,23 @@ class Collection:
     def _put_aside(self, upload: Upload, stayed: tuple[int, ...]) -> UploadWithdrawn:
         """Save what undoing an upload's withdrawal needs, and return the entry that withdraws it."""
         folder = filesystem.private_directory(self._set_aside / str(upload.number))
-        filesystem.write_private(folder / _UPLOAD_FILE, msgspec.json.encode(self._with_final_pay(upload)))
+        if upload.rows:
+            filesystem.write_private(folder / _UPLOAD_FILE, msgspec.json.encode(self._with_final_pay(upload)))
         written = self.state.texts.entries
         if texts := {
             each: written[each] for each in files.paths_in(self.terms.columns, upload.rows) if each in written
         }:
             filesystem.write_private(folder / _TEXTS_FILE, msgspec.json.encode(texts))
-        return UploadWithdrawn(upload=upload.number, time=int(time.time()), stayed=stayed)
+        state = self.state
+        selected = status.selected(status.statuses(state, upload, ended=state.campaigns if state.is_closed else ()))
+        return UploadWithdrawn(upload=upload.number, time=int(time.time()), stayed=stayed, selected=selected)
 
     def _with_final_pay(self, upload: Upload) -> Upload:
         """Mark an upload as paid if its campaign has closed, which then pays for it even if it is withdrawn."""
         state = self.state
         if not upload.submitted or not (state.is_closed or upload.submitted.submission >> 32 != state.campaigns[-1]):
             return upload
-        found = upload.assessed or Assessed(upload=upload.number, items=(ItemFindings(),) * len(upload.rows))
+        found = upload.findings
         return replace(upload, assessed=replace(found, paid_wei=found.paid_wei or "0"))
 
     def _finish_withdrawals(self) -> None:
@@ -387,23 +425,28 @@ class Collection:
         state, columns = self.state, self.terms.columns
         if not (self._record.is_damaged or state.unerased or state.texts.unerased):
             return
-        used = self.files_in_use()
         removed = files.rows_of(part.clip for each in state.texts.unerased for part in each.parts)
         erased_files = set(files.paths_in([files.CLIP], removed))
-        for name in erased_files - used:  # the organizer has the original, so nothing is set aside
+        for name in self.unused(erased_files):  # the organizer has the original, so nothing is set aside
             filesystem.remove(self.path / name)
         for number, erased in state.unerased.items():
             folder = filesystem.private_directory(self._set_aside / str(number))
             erased_files.update(files.paths_in(columns, erased))
-            for name in set(files.paths_in(columns, erased)) - used:
+            for name in self.unused(files.paths_in(columns, erased)):
                 with contextlib.suppress(FileNotFoundError):  # moved before a crash, or with an equal upload
                     filesystem.replace(self.path / name, folder / Path(name).name)
+        is_rare = bool(self._record.is_damaged or state.has_stray_rows or state.texts.unerased or 0 in state.unerased)
         # The tables have the texts, and are written again. So may the temporary file of a writer that was killed.
-        for path in (self.path / TABLE_FILE, self.path / TEXTS_TABLE_FILE, *self.path.rglob(".*.new")):
+        folders = {self.path, *((self.path / name).parent for name in erased_files)}
+        temporary = self.path.rglob(_TEMPORARY) if is_rare else (at for each in folders for at in each.glob(_TEMPORARY))
+        for path in (self.path / TABLE_FILE, self.path / TEXTS_TABLE_FILE, *temporary):
             filesystem.remove(path)
-        gone = erased_files - state.clips()
+        gone = {each for each in erased_files if not state.has_clip(each)}
         with self._reading:
-            self._record.rewrite(lambda entry: not _is_withdrawn(entry, state, gone))
+            if is_rare:
+                self._record.rewrite(lambda entry: not _is_withdrawn(entry, state, gone))
+            else:
+                self._record.erase(state.unerased, gone)
 
     def _encode(self, found: Sequence[Item]) -> tuple[tuple[StoredRow, ...], dict[str, bytes]]:
         encoded = [files.to_row(self.terms.columns, item) for item in found]
@@ -438,7 +481,7 @@ def _is_withdrawn(entry: Entry, state: CollectionState, clips: Container[str]) -
 
 
 class Collections:
-    """The collections in the folder of a hosted network, each under the ID of its first campaign."""
+    """The collections of one network in a folder, such as its host's, each under the ID of its first campaign."""
 
     def __init__(self, host_folder: Path) -> None:
         self.path = host_folder / "collections"

@@ -7,10 +7,11 @@ import csv
 import io
 import secrets
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import numpy as np
+from msgspec.structs import replace
 
 from hydra_node.collection import files
 from hydra_node.collection.entries import (
@@ -18,13 +19,15 @@ from hydra_node.collection.entries import (
     ArchiveRemoved,
     AuthorsIgnored,
     ConsentSpoken,
+    Decided,
     Drafted,
     Entry,
     Written,
 )
-from hydra_node.collection.folder import TEXTS_TABLE_FILE, Collection
-from hydra_node.collection.state import CollectionState
-from hydra_node.collection.texts import MAX_TEXT_BYTES, TextState, Transcript, clean_text
+from hydra_node.collection.folder import Collection
+from hydra_node.collection.state import CollectionState, Upload
+from hydra_node.collection.status import transcript_of
+from hydra_node.collection.texts import MAX_TEXT_BYTES, ORGANIZER, TextState, Transcript, clean_text
 from hydra_node.datasets import audio
 from hydra_node.datasets.readers.values import defuse_formula
 from hydra_node.errors import HydraError
@@ -59,18 +62,33 @@ class Part(NamedTuple):
     sentence: str = ""
 
 
+PartPlace = tuple[int, int, int]
+"""Sorts parts: first those of the archive in their order, and then those that people have given."""
+TABLE_HEADINGS = ("clip", "recording", "start", "end", "text", "state", audio.DRAFT_COLUMN, "draft", "confidence")
+
+
+def find_part(state: CollectionState, clip: str) -> tuple[PartPlace, Part] | None:
+    """Return the part whose sound is the file `clip`, after its place, or None if the collection has no such part."""
+    order, key, index = state.texts.places.get(clip, (0, 0, 0))
+    if recording := state.texts.recordings.get(key):
+        cut = recording.parts[index]
+        return (0, order, index), Part(clip, state.texts.of(clip), recording.name, cut.start, cut.end)
+    column = state.terms.text_column if state.terms else None
+    if column is None or state.texts.of(clip).writings:
+        for upload, index in state.items_with(clip):
+            row = upload.rows[index]
+            transcript = transcript_of(state, row, upload.decision_on(index))
+            return (1, upload.number, index), Part(
+                clip, transcript, sentence=row[column.name] if row and column else ""
+            )
+    return None
+
+
 def list_parts(state: CollectionState) -> list[Part]:
     """Return a collection's parts: first those of the archive in their order, and then those that people have given."""
-    texts, found = state.texts, {}
-    for recording in list(texts.recordings.values()):
-        for each in recording.parts:
-            found[each.clip] = Part(each.clip, texts.of(each.clip), recording.name, each.start, each.end)
-    column = state.terms.text_column if state.terms else None
-    for clip, (upload, index) in state.given_clips().items():
-        if column is None or texts.of(clip).writings:
-            row = upload.rows[index]
-            found.setdefault(clip, Part(clip, texts.of(clip), sentence=row[column.name] if row and column else ""))
-    return list(found.values())
+    given = (clip for upload in list(state.uploads.values()) for clip in state.clips_of(upload))
+    found = (find_part(state, clip) for clip in {*list(state.texts.places), *given})
+    return [part for _, part in sorted(filter(None, found))]
 
 
 def new_key(state: CollectionState) -> int:
@@ -107,8 +125,8 @@ def add_drafts(collection: Collection, drafts: Sequence[Drafted]) -> None:
     """Store a model's drafts, apart from those of the clips that have been withdrawn or given a text meanwhile."""
 
     def still_wanted(state: CollectionState) -> list[Drafted]:
-        clips = state.clips()
-        return [each for each in drafts if each.clip in clips and state.texts.of(each.clip).state is TextState.WAITING]
+        present = (each for each in drafts if state.has_clip(each.clip))
+        return [each for each in present if state.texts.of(each.clip).state is TextState.WAITING]
 
     collection.record(still_wanted)
 
@@ -121,27 +139,41 @@ def write_texts(collection: Collection, clip: str, texts: Mapping[str, str | Non
     """
     cleaned = {author: text and clean_text(text) for author, text in texts.items()}
 
-    def write(state: CollectionState) -> list[Written]:
-        is_given = clip in state.given_clips()
-        if not (is_given or clip in state.texts.archive_clips()):
+    def write(state: CollectionState) -> list[Entry]:
+        given = state.items_with(clip)
+        if not (given or clip in state.texts.places):
             raise HydraError("this recording is no longer in the collection")
-        column = state.terms.text_column if state.terms and is_given else None
+        column = state.terms.text_column if state.terms and given else None
         limit = column.shape[0] if column else MAX_TEXT_BYTES
         if any(len(text.encode()) > limit for text in cleaned.values() if text):
             raise HydraError("this text is too long for the recording", remedy="write only what is said")
         known = {each.author: each.text for each in state.texts.of(clip).writings}
         new = {author: text for author, text in cleaned.items() if (author, text) not in known.items()}
-        return [Written(clip=clip, author=author, text=text, time=int(time.time())) for author, text in new.items()]
+        written = [Written(clip=clip, author=author, text=text, time=int(time.time())) for author, text in new.items()]
+        # The organizer's last word holds, whether it was given here or in the review.
+        return [*written, *(_without_corrections(given, column.name) if column and ORGANIZER in texts else ())]
 
-    collection.record(write)
+    collection.record(write, is_atomic=True)
+
+
+def _without_corrections(given: Sequence[tuple[Upload, int]], column: str) -> Iterator[Decided]:
+    for upload in {each.number: each for each, _ in given}.values():
+        places, decided = {at for each, at in given if each is upload}, upload.decided or Decided(upload=upload.number)
+        decisions = tuple(
+            replace(
+                each, corrections=tuple(c for c in each.corrections if c.column != column or each.item not in places)
+            )
+            for each in decided.items
+        )
+        if decisions != decided.items:
+            yield replace(decided, items=decisions)
 
 
 def ignore_authors(collection: Collection, accounts: Iterable[str]) -> None:
-    """Let the texts of just these people no longer count. The record keeps them, in case the people return."""
-    texts = collection.state.texts
-    ignored = sorted(each for each in accounts if each in texts.by_author)
-    if frozenset(ignored) != texts.ignored:
-        collection.record(lambda _: [AuthorsIgnored(accounts=tuple(ignored))])
+    """Let the texts and votes of just these people not count. The record keeps them, in case the people return."""
+    ignored = frozenset(accounts)
+    if collection.terms.recording_column and ignored != collection.state.texts.ignored:
+        collection.record(lambda _: [AuthorsIgnored(accounts=tuple(sorted(ignored)))])
 
 
 def set_spoken_consent(collection: Collection, sound: audio.Clip) -> None:
@@ -155,7 +187,7 @@ def set_spoken_consent(collection: Collection, sound: audio.Clip) -> None:
         return [ConsentSpoken(clips=tuple(name for name, _ in encoded))]
 
     def delete_earlier(_state: CollectionState) -> tuple[()]:
-        for name in set(earlier) - collection.files_in_use():
+        for name in collection.unused(earlier):
             filesystem.remove(collection.path / name)
         return ()
 
@@ -163,27 +195,17 @@ def set_spoken_consent(collection: Collection, sound: audio.Clip) -> None:
     collection.record(delete_earlier)
 
 
-def write_table(collection: Collection) -> None:
-    """Write the transcripts.csv with which somebody without Hydra can use a collection's parts, if it has any."""
-
-    def write(state: CollectionState) -> tuple[()]:
-        if found := list_parts(state):
-            filesystem.write_private(collection.path / TEXTS_TABLE_FILE, to_csv(found))
-        return ()
-
-    collection.record(write)  # under the lock, so that no withdrawal comes between reading and writing
-
-
 def to_csv(found: Iterable[Part]) -> bytes:
     """Return a table of some parts for a spreadsheet. Its column `text` has only what a person has checked."""
     text = io.StringIO()
-    table = csv.writer(text)
-    table.writerow(["clip", "recording", "start", "end", "text", "state", audio.DRAFT_COLUMN, "draft", "confidence"])
-    for clip, transcript, recording, start, end, _ in found:
-        times = (f"{start:.3f}", f"{end:.3f}") if recording else ("", "")
-        checked = (defuse_formula(transcript.text), transcript.state, "yes" * (transcript.state is TextState.ACCEPTED))
-        confidence = "" if transcript.confidence is None else f"{transcript.confidence:.2f}"
-        table.writerow(
-            [clip, defuse_formula(recording), *times, *checked, defuse_formula(transcript.draft), confidence]
-        )
+    csv.writer(text).writerows([TABLE_HEADINGS, *map(table_row, found)])
     return text.getvalue().encode("utf-8-sig")  # without the mark, Excel garbles the letters
+
+
+def table_row(part: Part) -> list[str]:
+    """Return a part's cells under the `TABLE_HEADINGS`."""
+    clip, transcript, recording, start, end, _ = part
+    times = (f"{start:.3f}", f"{end:.3f}") if recording else ("", "")
+    checked = (defuse_formula(transcript.text), transcript.state, "yes" * (transcript.state is TextState.ACCEPTED))
+    confidence = "" if transcript.confidence is None else f"{transcript.confidence:.2f}"
+    return [clip, defuse_formula(recording), *times, *checked, defuse_formula(transcript.draft), confidence]

@@ -1,5 +1,6 @@
 """What a collection's entries add up to. This module reads and writes nothing."""
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
@@ -7,6 +8,7 @@ from dataclasses import dataclass, field
 from msgspec import Struct, json
 from msgspec.structs import replace
 
+from hydra_node.collection import files
 from hydra_node.collection.entries import (
     Archived,
     ArchiveRemoved,
@@ -16,13 +18,17 @@ from hydra_node.collection.entries import (
     Closed,
     ConsentSpoken,
     Decided,
+    Decision,
     Drafted,
     Entry,
+    Erased,
     Examples,
+    ItemFindings,
     Items,
     NextRound,
     PromptsChanged,
     Round,
+    Screened,
     StoredRow,
     Submitted,
     Terms,
@@ -35,16 +41,33 @@ from hydra_node.collection.texts import TextBook
 
 FIRST_OWN_NUMBER = 100_000
 """Where the submission numbers of uploads that no chain has begin. The contract's numbers stay far below."""
+_NUMBERS_PER_CAMPAIGN = 1_000_000
+_Change = Submitted | Assessed | Screened | Decided | Voted | UploadWithdrawn
+
+
+def submission_number(submission_id: int, collection: int) -> int:
+    """Convert a submission's ID on chain into its number in the review of the `collection` with this number.
+
+    The numbers start at 1. In a collection's later campaigns, they begin with the campaign's ID, as in 3000017.
+    """
+    campaign, number = divmod(submission_id, 2**32)
+    return number if campaign == collection else campaign * _NUMBERS_PER_CAMPAIGN + number
+
+
+def submission_id_of(number: int, collection: int) -> int:
+    """Return the ID of the submission that has this number in a review. This is the inverse of `submission_number`."""
+    campaign, within = divmod(number, _NUMBERS_PER_CAMPAIGN)
+    return (campaign or collection) << 32 | within
 
 
 class Upload(Struct, frozen=True):
     """The items that one person has sent at once, with the latest entry of each kind about them.
 
     Attributes:
-        rows: The items. There are none once the upload is withdrawn.
+        rows: The items. There are none once the upload is withdrawn, or while only a chain has it.
         first_commitment: The hash under which it was first announced, in hexadecimal.
-        is_carried_over: Whether it is from before the campaign that takes it, or a part of an earlier upload. It has
-            been in the collection's dataset, and so stays there while it waits for its new check.
+        is_carried_over: Whether it is from before the campaign that takes it. It has been in the collection's dataset,
+            and so stays there while it waits for its new check.
     """
 
     received: Arrived
@@ -66,6 +89,15 @@ class Upload(Struct, frozen=True):
         """Return the submission ID that stands for this upload in reviews and datasets while no chain has it."""
         return campaign << 32 | FIRST_OWN_NUMBER + self.number
 
+    def id_in(self, campaign: int) -> int:
+        """Return the upload's submission ID, given the number of its collection: the chain's, or else its `own_id`."""
+        return self.submitted.submission if self.submitted else self.own_id(campaign)
+
+    @property
+    def findings(self) -> Assessed:
+        """What programs have found about the upload, which may be nothing yet."""
+        return self.assessed or Assessed(upload=self.number, items=(ItemFindings(),) * self.received.items)
+
     @property
     def needs_campaign(self) -> bool:
         """Whether the upload has yet to reach a campaign, which would score and pay for it."""
@@ -76,6 +108,12 @@ class Upload(Struct, frozen=True):
         """What identifies each item, whichever upload it has moved to since its arrival; see `Arrived.origins`."""
         return self.received.origins or tuple((self.first_commitment, each) for each in range(self.received.items))
 
+    def decision_on(self, place: int) -> Decision:
+        """Return what the sponsor has decided about the item with this index, which may be nothing."""
+        decisions = self.decided.items if self.decided else ()
+        at = bisect_left(decisions, place, key=lambda each: each.item)
+        return decisions[at] if at < len(decisions) and decisions[at].item == place else Decision(place)
+
     def awaits_result(self, running: Collection[int]) -> bool:
         """Return whether one of the `running` campaigns of its collection, given by ID, may still score the upload."""
         return self.submitted.submission >> 32 in running if self.submitted else bool(running) and self.needs_campaign
@@ -84,7 +122,8 @@ class Upload(Struct, frozen=True):
         """Return the entries of a new upload that has some of this one's items, and all that is known about those."""
         places, origins = {old: new for new, old in enumerate(indices)}, tuple(self.origins[each] for each in indices)
         changes = {"payload": payload, "commitment": commitment, "origins": origins, "undos": undos}
-        arrived = replace(self.received, upload=number, items=len(indices), **changes)
+        seconds = tuple(self.received.seconds[each] for each in indices if self.received.seconds)
+        arrived = replace(self.received, upload=number, items=len(indices), seconds=seconds, **changes)
         entries: list[Entry] = [Items(upload=number, rows=tuple(self.rows[each] for each in indices)), arrived]
         if found := self.assessed:
             kept = tuple(found.items[each] for each in indices)
@@ -117,7 +156,12 @@ class CollectionState:
         commitments: The number of each upload by its contributor and every hash under which it was announced.
         spoken_consent: The files in which somebody says what people agree to.
         texts: The organizer's archive, and the drafts and texts of all recordings that came without one.
-        entries: How many entries have been applied, apart from those that `texts` counts.
+        entries: How many entries have been applied, apart from those about `texts`.
+        changes: The numbers of the uploads that entries have changed, in the order of the changes. Whoever keeps a
+            position in this list learns what is new without looking at all uploads.
+        unchecked: The numbers of the uploads that a chain has, and whose check or final scores are still missing.
+        withdrawn_uploads: How many uploads have been withdrawn.
+        has_stray_rows: Whether the record has items whose arrival a crash has cut off.
     """
 
     terms: Terms | None = None
@@ -134,18 +178,29 @@ class CollectionState:
     spoken_consent: tuple[str, ...] = ()
     texts: TextBook = field(default_factory=TextBook)
     entries: int = 0
-    _contents: dict[int, Items] = field(default_factory=dict)
+    changes: list[int] = field(default_factory=list)
+    unchecked: set[int] = field(default_factory=set)
+    withdrawn_uploads: int = 0
+    has_stray_rows: bool = False
+    _last_number: int = 0
+    _content: Items | None = None  # which waits for its `Arrived`
+    _by_contributor: dict[str, tuple[int, ...]] = field(default_factory=dict)
+    _by_file: dict[str, tuple[int, ...]] = field(default_factory=dict)
+    _announcements: dict[int, tuple[str, ...]] = field(default_factory=dict)
     _by_payload: dict[str, tuple[int, ...]] = field(default_factory=dict)
     _by_prompt: dict[bytes, int] = field(default_factory=dict)
     _answers: dict[bytes, tuple[str, ...]] = field(default_factory=dict)  # who has given each, by the prompt's key
     _by_submission: dict[int, int] = field(default_factory=dict)
 
-    def apply(self, entry: Entry) -> None:
+    def apply(self, entry: Entry | Erased) -> None:
         """Take the next entry of the record into account."""
-        self.entries += not isinstance(entry, TextEntry)
+        self.entries += not isinstance(entry, TextEntry | Erased)
+        content, self._content = self._content, entry if isinstance(entry, Items) else None
+        if content and not (isinstance(entry, Arrived) and entry.upload == content.upload):
+            content, self.has_stray_rows = None, True
         match entry:
-            case Archived() | ArchiveRemoved() | Drafted() | Written() | AuthorsIgnored():
-                self.texts.apply(entry)
+            case Archived() | ArchiveRemoved() | Drafted() | Written() | AuthorsIgnored() | Erased():
+                self._change_texts(entry)
             case ConsentSpoken():
                 self.spoken_consent = entry.clips
             case Terms():
@@ -156,11 +211,9 @@ class CollectionState:
                 self._schedule(entry)
             case PromptsChanged():
                 self._change_prompts(entry)
-            case Items():
-                self._contents[entry.upload] = entry
             case Arrived():
-                self._receive(entry)
-            case _ if upload := self.uploads.get(entry.upload):
+                self._receive(entry, content)
+            case _ if not isinstance(entry, Items) and (upload := self.uploads.get(entry.upload)):
                 self._update(upload, entry)
 
     @property
@@ -168,6 +221,17 @@ class CollectionState:
         """The IDs of the campaigns that have served the collection, oldest first."""
         first = [self.terms.campaign] if self.terms else []
         return tuple(dict.fromkeys([*first, *(each.campaign for each in self.rounds)]))
+
+    @property
+    def sponsor(self) -> str:
+        """The account that has opened the collection's latest campaign, or "" if that is unknown."""
+        latest = next(reversed(self.rounds), self.terms)
+        return latest.sponsor if latest else ""
+
+    @property
+    def next_number(self) -> int:
+        """The number that the next upload gets."""
+        return self._last_number + 1
 
     @property
     def items_wanted(self) -> int:
@@ -178,7 +242,7 @@ class CollectionState:
     @property
     def withdrawals(self) -> int:
         """How many uploads have been withdrawn, and how many of the organizer's recordings removed, together."""
-        return sum(each.withdrawn is not None for each in list(self.uploads.values())) + len(self.texts.removed_at)
+        return self.withdrawn_uploads + len(self.texts.removed_at)
 
     def withdrawn_at(self, submission: int) -> int | None:
         """Return the Unix time at which a submission or an archived recording in a dataset's lineage was withdrawn.
@@ -190,15 +254,36 @@ class CollectionState:
         key = submission % 2**32
         return 0 if key in self.texts.recordings else self.texts.removed_at.get(key)
 
-    def given_clips(self) -> dict[str, tuple[Upload, int]]:
-        """Return the upload and the index of each item that is not withdrawn, by the file of its speech."""
-        column = self.terms.recording_column if self.terms else None
-        rows = ((upload, *each) for upload in list(self.uploads.values()) for each in enumerate(upload.rows))
-        return {row[column.name]: (upload, index) for upload, index, row in rows if row} if column else {}
+    def given_by(self, contributor: str) -> list[Upload]:
+        """Return all uploads of an account in the order of their arrival, including the withdrawn ones."""
+        return [self.uploads[number] for number in self._by_contributor.get(contributor, ())]
 
-    def clips(self) -> set[str]:
-        """Return the files of all speech that can have a draft or a text: that of the items, and of the archive."""
-        return {*self.given_clips(), *self.texts.archive_clips()}
+    def count_given(self, contributor: str) -> int:
+        """Return how many items an account has ever given. Each counts once, however often it was withdrawn."""
+        return sum(each.received.items for each in self.given_by(contributor) if not each.received.origins)
+
+    def announcements(self, upload: Upload) -> tuple[str, ...]:
+        """Return every hash under which an upload was announced, in hexadecimal."""
+        return self._announcements.get(upload.number, ())
+
+    def with_file(self, name: str) -> list[Upload]:
+        """Return the uploads that have the file with this path, and are not withdrawn."""
+        return [each for each in map(self.uploads.__getitem__, self._by_file.get(name, ())) if each.rows]
+
+    def items_with(self, clip: str) -> list[tuple[Upload, int]]:
+        """Return the upload and the index of each item that is not withdrawn, and whose speech is the file `clip`."""
+        column = self.terms.recording_column if self.terms else None
+        rows = ((upload, *each) for upload in self.with_file(clip) for each in enumerate(upload.rows))
+        return [(upload, index) for upload, index, row in rows if column and row and row[column.name] == clip]
+
+    def clips_of(self, upload: Upload) -> list[str]:
+        """Return the files of the speech in an upload's items."""
+        column = self.terms.recording_column if self.terms else None
+        return [row[column.name] for row in upload.rows if row] if column else []
+
+    def has_clip(self, clip: str) -> bool:
+        """Return whether a file is speech that can have a draft or a text: that of an item, or of the archive."""
+        return clip in self.texts.places or bool(self.items_with(clip))
 
     def prompt_of(self, row: StoredRow) -> int | None:
         """Return the index of the prompt that a row is or answers, or None if the collection has no such prompt."""
@@ -222,11 +307,25 @@ class CollectionState:
         own_number = submission % 2**32 - FIRST_OWN_NUMBER
         return self.uploads.get(self._by_submission.get(submission, own_number))
 
+    def submitted_as(self, submission: int) -> Upload | None:
+        """Return the upload that a chain has under this submission ID now, or None."""
+        upload = self.uploads.get(self._by_submission.get(submission, 0))
+        return upload if upload and upload.submitted and upload.submitted.submission == submission else None
+
     def _prompt_key(self, row: StoredRow) -> bytes:
         return json.encode([row[name] for name in self.terms.prompted] if row and self.terms else None)
 
     def _answered_by(self, upload: Upload) -> list[bytes]:
         return [self._prompt_key(row) for row in upload.rows if row] if self.terms and self.terms.prompted else []
+
+    def _change_texts(self, entry: TextEntry | Erased) -> None:
+        if isinstance(entry, Erased):
+            self.unerased = {number: rows for number, rows in self.unerased.items() if number not in entry.uploads}
+            self.texts.forget(entry.clips)
+            return
+        self.texts.apply(entry)
+        if isinstance(entry, AuthorsIgnored):
+            self.changes += [each.number for each in self.uploads.values() if each.voted]
 
     def _replace_examples(self, entry: Examples) -> None:
         if self.examples:
@@ -243,48 +342,81 @@ class CollectionState:
     def _schedule(self, entry: Closed | NextRound | Round) -> None:
         if isinstance(entry, Round):
             if self.terms and entry.campaign != self.terms.campaign:
-                waiting = [each for each in self.uploads.values() if each.needs_campaign]
-                self.uploads |= {each.number: replace(each, is_carried_over=True) for each in waiting}
+                for upload in [each for each in self.uploads.values() if each.needs_campaign]:
+                    self._set(replace(upload, is_carried_over=True))
             self.rounds = (*self.rounds, entry)
         else:
             self.is_closed = isinstance(entry, Closed)
         if not isinstance(entry, Closed):
             self.planned = entry if isinstance(entry, NextRound) else None
 
-    def _update(self, upload: Upload, entry: Submitted | Assessed | Decided | Voted | UploadWithdrawn) -> None:
-        self.uploads[entry.upload] = _updated(upload, entry)
+    def _set(self, upload: Upload) -> None:
+        self.uploads[upload.number] = upload
+        found = upload.assessed
+        is_judged = upload.withdrawn or (found and (found.is_checked or found.paid_wei))
+        (self.unchecked.add if upload.submitted and not is_judged else self.unchecked.discard)(upload.number)
+        self.changes.append(upload.number)
+
+    def _update(self, upload: Upload, entry: _Change) -> None:
         if isinstance(entry, Submitted):
+            # A chain that is reorganized or restored gives an ID a second time.
+            if (earlier := self.submitted_as(entry.submission)) and earlier is not upload:
+                self._set(replace(earlier, submitted=None))
             self._by_submission[entry.submission] = entry.upload
-        if isinstance(entry, UploadWithdrawn) and upload.rows:
-            self.unerased[entry.upload] = upload.rows
+        if isinstance(entry, UploadWithdrawn) and not upload.withdrawn:
+            self.withdrawn_uploads += 1
+            if upload.rows or upload.decided:
+                self.unerased[entry.upload] = upload.rows
             giver = Counter([upload.received.contributor])
             for key in self._answered_by(upload):
                 self._answers[key] = tuple((Counter(self._answers.get(key)) - giver).elements())
+        self._set(_updated(upload, entry))
 
-    def _receive(self, entry: Arrived) -> None:
-        content = self._contents.pop(entry.upload, None)
-        if earlier := self.uploads.get(entry.upload):  # it is announced again, to a campaign that can take it
-            self.uploads[entry.upload] = replace(earlier, received=entry, submitted=None)
-        else:
-            self.uploads[entry.upload] = Upload(
-                entry, content.rows if content else (), entry.commitment, is_carried_over=bool(entry.origins)
-            )
-            for key in self._answered_by(self.uploads[entry.upload]):
+    def _receive(self, entry: Arrived, content: Items | None) -> None:
+        number, earlier = entry.upload, self.uploads.get(entry.upload)
+        upload = replace(earlier, received=entry) if earlier else Upload(entry, (), entry.commitment)
+        if earlier and earlier.received.commitment != entry.commitment:  # it is announced to a campaign that takes it
+            upload = replace(upload, submitted=None)
+        if content and not upload.withdrawn:
+            counted, upload = Counter(self._answered_by(upload)), replace(upload, rows=content.rows)
+            for key in (Counter(self._answered_by(upload)) - counted).elements():
                 self._answers[key] = (*self._answers.get(key, ()), entry.contributor)
-        if entry.upload not in (same := self._by_payload.get(entry.payload, ())):
-            self._by_payload[entry.payload] = (*same, entry.upload)
-        self.commitments[entry.contributor, entry.commitment] = entry.upload
+        self._last_number = max(self._last_number, number)
+        self._set(upload)  # first, since other threads look up what the indexes below name
+        for name in files.paths_in(self.terms.columns if self.terms else (), upload.rows):
+            _add(self._by_file, name, number)
+        if entry.payload:
+            _add(self._by_payload, entry.payload, number)
+        _add(self._by_contributor, entry.contributor, number)
+        _add(self._announcements, number, entry.commitment)
+        self.commitments[entry.contributor, entry.commitment] = number
+        self.changes.append(number)  # again, for a thread that has looked in between
 
 
-def _updated(upload: Upload, entry: Submitted | Assessed | Decided | Voted | UploadWithdrawn) -> Upload:
+def _add[Key, Value](index: dict[Key, tuple[Value, ...]], key: Key, value: Value) -> None:
+    if value not in (known := index.get(key, ())):
+        index[key] = (*known, value)
+
+
+def _updated(upload: Upload, entry: _Change) -> Upload:
     match entry:
         case Submitted():
             return replace(upload, submitted=entry)
         case Assessed():
             return replace(upload, assessed=entry)
+        case Screened():
+            changes = {index: {str(entry.kind): flags} for index, flags in entry.flags.items()}
+            found = (
+                replace(each, **changes[at]) if at in changes else each for at, each in enumerate(upload.findings.items)
+            )
+            return replace(upload, assessed=replace(upload.findings, items=tuple(found)))
         case Decided():
-            return upload if upload.withdrawn else replace(upload, decided=entry)
+            return upload if upload.withdrawn else replace(upload, decided=_sorted(entry))
         case Voted():
             return replace(upload, voted=entry)
         case UploadWithdrawn():
             return replace(upload, withdrawn=entry, rows=(), decided=None)
+
+
+def _sorted(entry: Decided) -> Decided:
+    return replace(entry, items=tuple(sorted(entry.items, key=lambda each: each.item)))

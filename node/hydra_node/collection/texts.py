@@ -5,12 +5,13 @@ read aloud becomes one when a listener corrects it. Drafts and texts name a part
 That path follows from the sound, so it stays the same when a withdrawal or a restore moves the item to another upload.
 
 One person's text counts until another person writes a different one, and then none does until the organizer decides.
-This module reads and writes nothing.
+A text with personal data also waits for the organizer. This module reads and writes nothing.
 """
 
 import re
 import unicodedata
-from collections.abc import Container
+from collections import Counter
+from collections.abc import Container, Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from typing import Self
@@ -20,6 +21,7 @@ from msgspec.structs import replace
 
 from hydra_node.collection.entries import Archived, ArchiveRemoved, AuthorsIgnored, Drafted, TextEntry, Written
 from hydra_node.datasets.annotations import marks
+from hydra_node.datasets.readers import personal_data
 
 ORGANIZER = ""
 """The author of the organizer's own texts."""
@@ -38,6 +40,7 @@ class TextState(StrEnum):
     WRITTEN = auto()
     ACCEPTED = auto()  # a person has heard it, and left a draft's words as they were
     DISPUTED = auto()
+    WITHHELD = auto()  # it has personal data, such as a phone number
     UNUSABLE = auto()  # it has no words that can be written down
 
 
@@ -49,6 +52,7 @@ class Transcript(Struct, frozen=True):
         writings: Each person's latest entry, without those of the people who are ignored.
         text: The text that counts, or "" if there is none.
         is_settled: Whether the organizer has decided.
+        personal_data: The kinds of personal data for which people's text is withheld.
     """
 
     drafts: tuple[Drafted, ...] = ()
@@ -56,6 +60,7 @@ class Transcript(Struct, frozen=True):
     state: TextState = TextState.WAITING
     text: str = ""
     is_settled: bool = False
+    personal_data: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, entries: tuple[Drafted | Written, ...], ignored: Container[str]) -> Self:
@@ -65,6 +70,8 @@ class Transcript(Struct, frozen=True):
         given = {author: each.text for author, each in latest.items() if each.text is not None}
         texts = {given[ORGANIZER]} if ORGANIZER in given else set(given.values())
         text = next(iter(texts)) if len(texts) == 1 else ""
+        if text and ORGANIZER not in given and (found := personal_data.find(text)):
+            return cls(drafts, tuple(latest.values()), TextState.WITHHELD, personal_data=tuple(sorted(map(str, found))))
         if len(texts) != 1:
             state = TextState.DISPUTED if texts else TextState.WAITING
         elif not text:
@@ -76,6 +83,11 @@ class Transcript(Struct, frozen=True):
         return cls(drafts, tuple(latest.values()), state, text, ORGANIZER in given)
 
     @property
+    def spoken(self) -> str:
+        """The text that counts, without marks such as [laughs], or "" if there is none to train on."""
+        return marks.remove(self.text)
+
+    @property
     def draft(self) -> str:
         """The latest draft, or ""."""
         return self.drafts[-1].text if self.drafts else ""
@@ -85,12 +97,14 @@ class Transcript(Struct, frozen=True):
         """How sure the model was of the latest draft, from 0 to 1, or None if that is unknown."""
         return self.drafts[-1].confidence if self.drafts else None
 
+    @property
+    def is_open(self) -> bool:
+        """Whether it would be of use if another person heard the clip."""
+        return sum(each.text is not None for each in self.writings) < AGREEING_AUTHORS and not self.is_settled
+
     def needs(self, account: str) -> bool:
         """Return whether it would be of use if the person with this account heard the clip."""
-        if not self.writings:
-            return True
-        is_open = sum(each.text is not None for each in self.writings) < AGREEING_AUTHORS and not self.is_settled
-        return is_open and all(each.author != account for each in self.writings)
+        return self.is_open and all(each.author != account for each in self.writings)
 
 
 _UNTOUCHED = Transcript()
@@ -109,7 +123,9 @@ class TextBook:
         entries: The drafts and texts of each clip.
         by_author: Each person's latest entry about each clip, by account and clip.
         ignored: The accounts whose texts do not count.
-        changes: How many entries have been applied.
+        places: Where each clip of the archive lies: its recording's place in their order, that one's key, and the
+            part's index.
+        changes: The clips whose part or transcript has changed, in the order of the changes.
     """
 
     recordings: dict[int, Archived] = field(default_factory=dict)
@@ -118,7 +134,9 @@ class TextBook:
     entries: dict[str, tuple[Drafted | Written, ...]] = field(default_factory=dict)
     by_author: dict[str, dict[str, Written]] = field(default_factory=dict)
     ignored: frozenset[str] = frozenset()
-    changes: int = 0
+    places: dict[str, tuple[int, int, int]] = field(default_factory=dict)
+    changes: list[str] = field(default_factory=list)
+    _counts: Counter[str] = field(default_factory=Counter)
     _transcripts: dict[str, Transcript] = field(default_factory=dict)
 
     def apply(self, entry: TextEntry) -> None:
@@ -127,22 +145,36 @@ class TextBook:
             case Archived() if entry.key in self.removed_at:
                 self.unerased.append(entry)
             case Archived():
-                if earlier := self.recordings.get(entry.key):
-                    entry = _continued(earlier, entry)
-                self.recordings[entry.key] = entry
+                earlier = self.recordings.get(entry.key)
+                self.recordings[entry.key] = _continued(earlier, entry) if earlier else entry
+                self._place(entry.key, first=len(earlier.parts) if earlier else 0)
             case ArchiveRemoved():
                 self.removed_at[entry.key] = entry.time
-                self.unerased += [self.recordings.pop(entry.key)] if entry.key in self.recordings else []
+                if removed := self.recordings.pop(entry.key, None):
+                    self.unerased.append(removed)
+                    self.places = {}
+                    for key in self.recordings:
+                        self._place(key, first=0)
+                    self.changes += [part.clip for part in removed.parts]
             case AuthorsIgnored():
                 changed, self.ignored = self.ignored.symmetric_difference(entry.accounts), frozenset(entry.accounts)
                 for clip in {clip for account in changed for clip in self.by_author.get(account, ())}:
-                    self._transcripts[clip] = Transcript.of(self.entries[clip], self.ignored)
+                    self._add_up(clip)
             case _:
                 self.entries[entry.clip] = (*self.entries.get(entry.clip, ()), entry)
-                self._transcripts[entry.clip] = Transcript.of(self.entries[entry.clip], self.ignored)
                 if isinstance(entry, Written):
-                    self.by_author.setdefault(entry.author, {})[entry.clip] = entry
-        self.changes += 1
+                    own = self.by_author.setdefault(entry.author, {})
+                    self._counts[entry.author] += _is_answer(entry) - _is_answer(own.get(entry.clip))
+                    own[entry.clip] = entry
+                self._add_up(entry.clip)
+
+    def forget(self, clips: Iterable[str]) -> None:
+        """Drop the drafts and texts of some clips, which the record no longer has."""
+        for clip in clips:
+            for author in {each.author for each in self.entries.pop(clip, ()) if isinstance(each, Written)}:
+                self._counts[author] -= _is_answer(self.by_author[author].pop(clip))
+            self._transcripts.pop(clip, None)
+            self.changes.append(clip)
 
     def of(self, clip: str) -> Transcript:
         """Return the transcript of the file `clip`, which is empty if nothing has been written about it."""
@@ -154,7 +186,22 @@ class TextBook:
 
     def count_by(self, account: str) -> int:
         """Return for how many parts a person has written or accepted a text, or found that there is none."""
-        return sum(each.text is not None for each in list(self.by_author.get(account, {}).values()))
+        return self._counts[account]
+
+    def _add_up(self, clip: str) -> None:
+        self._transcripts[clip] = Transcript.of(self.entries[clip], self.ignored)
+        self.changes.append(clip)
+
+    def _place(self, key: int, first: int) -> None:
+        """Note the places of a recording's parts, from the index `first`. Of equal sounds, the first one counts."""
+        order = list(self.recordings).index(key)
+        for index, part in enumerate(self.recordings[key].parts[first:], first):
+            self.places.setdefault(part.clip, (order, key, index))
+            self.changes.append(part.clip)
+
+
+def _is_answer(entry: Written | None) -> bool:
+    return entry is not None and entry.text is not None
 
 
 def _continued(earlier: Archived, entry: Archived) -> Archived:

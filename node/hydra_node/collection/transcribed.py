@@ -5,7 +5,6 @@ corrected. A collection with an archive or with free speech instead gets an ordi
 withdrawals find its rows.
 """
 
-import hashlib
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any, NamedTuple
@@ -17,9 +16,8 @@ from hydra_node.collection.folder import Collection
 from hydra_node.collection.state import CollectionState
 from hydra_node.collection.texts import MAX_TEXT_BYTES, TextState, Transcript
 from hydra_node.datasets import audio, sharded
-from hydra_node.datasets.annotations import marks
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
-from hydra_node.datasets.campaign_manifest import CheckResult, Correction, Manifest, ManifestEntry, RowCheck
+from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry
 from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.datasets.lineage import DataTerms, Lineage, RowOrigin
@@ -31,6 +29,7 @@ _SPEAKER, _RESULT = "speaker_id", "review_result"
 _LEFT_OUT = {
     TextState.WAITING: "waiting for a text",
     TextState.DISPUTED: "with texts that differ",
+    TextState.WITHHELD: "withheld for personal data",
     TextState.UNUSABLE: "without words",
 }
 
@@ -47,50 +46,16 @@ class _Row(NamedTuple):
 def needs_own_dataset(collection: Collection) -> bool:
     """Return whether a collection's dataset has other rows than a campaign's manifest could name."""
     state = collection.state
+    if collection.terms.is_bought:  # only a host's people write texts
+        return False
     has_checked_parts = any(state.texts.of(each).text for each in state.texts.archive_clips())
     return collection.terms.has_free_speech or has_checked_parts or bool(state.texts.recordings and not state.uploads)
 
 
 def count_left_out(collection: Collection) -> Counter[str]:
     """Count the parts of a collection that have no text to train on, by the reason."""
-    found = (each for each in parts.list_parts(collection.state) if not each.sentence)
-    return Counter(_LEFT_OUT[each.transcript.state] for each in found if each.transcript.state in _LEFT_OUT)
-
-
-def with_corrections(collection: Collection, manifest: Manifest) -> tuple[Manifest, Counter[str]]:
-    """Apply the texts that listeners have written to the sentences in a manifest. The sponsor's own corrections hold.
-
-    Returns:
-        The manifest, without the items about whose words people disagree, and the number of those by the reason.
-    """
-    state, left_out = collection.state, Counter[str]()
-    sound, sentence = collection.terms.recording_column, collection.terms.text_column
-    if not (sound and sentence and state.texts.by_author):
-        return manifest, left_out
-
-    def corrected(row: dict[str, Any] | None, check: RowCheck) -> RowCheck | None:
-        transcript = state.texts.of(row[sound.name] if row else "")
-        if not row or check.corrections or transcript.state is TextState.WAITING:
-            return check
-        if not (text := _spoken(transcript)):
-            left_out[_LEFT_OUT.get(transcript.state, _LEFT_OUT[TextState.UNUSABLE])] += 1
-            return None
-        change = Correction(sentence.name, row[sentence.name], text)
-        return check if text == change.original else check._replace(result=CheckResult.CORRECTED, corrections=(change,))
-
-    def entry_with_texts(entry: ManifestEntry) -> ManifestEntry:
-        rows = _rows_of(state, entry)
-        checks = [corrected(rows.get(each.item), each) for each in entry.row_checks()]
-        kept = [(check, score) for check, score in zip(checks, entry.scores, strict=True) if check]
-        noted = tuple(check for check, _ in kept if check != RowCheck(check.item))
-        return replace(entry, accepted=tuple(c.item for c, _ in kept), scores=tuple(s for _, s in kept), checks=noted)
-
-    entries = tuple(each for each in map(entry_with_texts, manifest.entries) if each.accepted)
-    if entries == manifest.entries:
-        return manifest, left_out
-    choice = [(each.accepted, [check.corrections for check in each.checks]) for each in entries]
-    selection = hashlib.sha256(f"{manifest.selection} {choice}".encode()).hexdigest()
-    return replace(manifest, entries=entries, selection=selection), left_out
+    found = (each.transcript for each in parts.list_parts(collection.state) if not each.sentence)
+    return Counter(_LEFT_OUT.get(each.state, _LEFT_OUT[TextState.UNUSABLE]) for each in found if not each.spoken)
 
 
 def write_dataset(
@@ -149,7 +114,7 @@ def _given_rows(collection: Collection, manifest: Manifest) -> Iterator[_Row]:
                     cells | {_RESULT: check.result},
                     manifest.origin_of(entry, check.item),
                 )
-            elif text := _spoken(state.texts.of(clip)):
+            elif text := state.texts.of(clip).spoken:
                 yield _Row(clip, text, cells | _marked(state.texts.of(clip)), manifest.origin_of(entry, check.item))
 
 
@@ -158,7 +123,7 @@ def _archive_rows(collection: Collection, pseudonyms: Pseudonyms) -> Iterator[_R
     for recording in list(texts.recordings.values()):
         origin = RowOrigin(terms.network, terms.campaign << 32 | recording.key)
         for part in recording.parts:
-            if part.clip not in seen and (text := _spoken(texts.of(part.clip))):
+            if part.clip not in seen and (text := texts.of(part.clip).spoken):
                 seen.add(part.clip)
                 cells = {_speaker_column(collection): pseudonyms.conceal(part.speaker)}
                 cells |= {audio.RECORDING_COLUMN: recording.source} | _marked(texts.of(part.clip))
@@ -191,11 +156,6 @@ def _speaker_column(collection: Collection) -> str:
 
 def _marked(transcript: Transcript) -> dict[str, str]:
     return {_RESULT: transcript.state, audio.DRAFT_COLUMN: "yes" * (transcript.state is TextState.ACCEPTED)}
-
-
-def _spoken(transcript: Transcript) -> str:
-    """Return the text that counts, without marks such as [laughs], or "" if there is none to train on."""
-    return marks.remove(transcript.text)
 
 
 def _rows_of(state: CollectionState, entry: ManifestEntry) -> dict[int, dict[str, Any] | None]:

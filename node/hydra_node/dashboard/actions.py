@@ -22,10 +22,10 @@ import msgspec
 from filelock import FileLock
 
 from hydra_node.campaigns.request import CampaignRequest
+from hydra_node.campaigns.reviews import Reviews
 from hydra_node.client.client import Client
 from hydra_node.client.transcribing import request_for, transcribe
 from hydra_node.collection.parts import RecordingRemovedError
-from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.dashboard.answers import describe_rows, shorten_table
 from hydra_node.dashboard.collections import own_collections
 from hydra_node.dashboard.copies import selection_digest, withdrawal_mark
@@ -383,22 +383,24 @@ def _export_datasets(client: Client, folder: Path, campaigns: Sequence[int], nam
         The numbers of contributed `items` and of the sponsor's `examples`, and the campaigns' `selection_digest`s.
     """
     filesystem.remove(folder / OUTPUT)  # if this run fails, nothing would notice later withdrawals from that
-    ledger = ReviewLedger.of(client.config.home, client.session.reader)
+    reviews, history = Reviews.of(client.config.home, client.session.reader), client.session.reader.history
     rows, examples, selections = 0, 0, {}
     for number in campaigns:
         # Building a dataset first brings the review up to date. If that changes anything, the digest from before no
         # longer describes the dataset, and one from afterward could already include a later arrival.
         for _ in range(2):
-            selections[number] = selection_digest(ledger, number)
+            history.refresh()
+            selections[number] = selection_digest(reviews, history, number)
             dataset = client.dataset(f"campaign:{number}")
-            if selections[number] == selection_digest(ledger, number):
+            history.refresh()
+            if selections[number] == selection_digest(reviews, history, number):
                 break
         out = folder / DRAFT / f"hydra-dataset-{number}"
         rows += dataset.export(out)
         # Beside the folder, since a program that reads all of that would count each row twice.
         with contextlib.suppress(InvalidDataError):  # photos and recordings do not fit
             dataset.export(out.with_suffix(".csv"))
-        if (collection := ledger.collection(number)) and (own := collection.state.examples):
+        if (collection := reviews.collection(number)) and (own := collection.state.examples):
             examples += len(own.rows)
     written = list((folder / DRAFT).iterdir())
     pack_download(client, folder / DRAFT / name)

@@ -1,19 +1,13 @@
 """Show a host's collections to their owner: each as one entry, whichever campaigns and chains have served it."""
 
-from dataclasses import dataclass, field
 from typing import Any
 
-from hydra_node.campaigns import intake, rounds
-from hydra_node.chain.bindings.events import Revoked
+from hydra_node.campaigns import rounds
+from hydra_node.campaigns.editing import has_sentences
 from hydra_node.chain.contracts.lifecycle import opening_event
-from hydra_node.client.collections import HostedCollection
 from hydra_node.collection.folder import Collection
-from hydra_node.collection.review import indexing
-from hydra_node.collection.review.delivery import Delivery
-from hydra_node.collection.review.ledger import ReviewLedger
-from hydra_node.dashboard.view import ChainView, ChainWatcher
-from hydra_node.session.node import WalletNode
-from hydra_node.session.session import Session
+from hydra_node.collection.index import Tally
+from hydra_node.dashboard.view import ChainView
 
 WITHOUT_CHAIN: dict[str, Any] = {
     "phase": "settled",
@@ -43,10 +37,10 @@ def campaigns_without_collection(view: ChainView, collections: list[Collection])
     ]
 
 
-def describe_collection(collection: Collection, status: dict[str, Any]) -> dict[str, Any]:
+def describe_collection(view: ChainView, collection: Collection, status: dict[str, Any]) -> dict[str, Any]:
     """Return the JSON of a collection's row, given the `status` of its latest campaign."""
     state = collection.state
-    items = sum(len(each.rows) for each in collection.uploads())
+    items = rounds.current_index(view.history, collection).tally(Tally.STORED).total()
     row = status | {
         "number": collection.number,
         "kind": "campaign",
@@ -67,56 +61,10 @@ def describe_collection(collection: Collection, status: dict[str, Any]) -> dict[
     return row
 
 
-def describe_changes(collection: HostedCollection, prompt_changes: int) -> dict[str, Any]:
+def describe_changes(collection: Collection) -> dict[str, Any]:
     """Return the JSON with which a collection's page offers to change it. Its sentences have a route of their own."""
-    summary = collection.summary()
     return {
         "can_change": True,
-        "sentence_changes": prompt_changes if summary.has_sentences else 0,
-        "withdrawn_items": summary.withdrawn_items,
+        "sentence_changes": collection.state.prompt_changes if has_sentences(collection) else 0,
+        "withdrawn_items": collection.count_set_aside(),
     }
-
-
-@dataclass
-class ReviewIndex:
-    """Keeps the owner's review of a collection up to date where the owner's background node does not.
-
-    That node follows only the campaigns that run, and pauses for up to a minute, which is too long for a withdrawal.
-    """
-
-    session: Session
-    watcher: ChainWatcher
-    ledger: ReviewLedger
-    _indexed: dict[int, object] = field(default_factory=dict, init=False)
-
-    def update(self, number: int) -> None:
-        """Index what has changed in the collection of the campaign `number`, or else its withdrawals. Blocking."""
-        collection = self.ledger.collection(number)
-        if collection is None:
-            self._note_withdrawals(number)
-            return
-        state = collection.state  # first, so that the chain's history has every campaign that it names
-        entries, withdrawn = state.entries, sum(each.withdrawn is not None for each in collection.uploads())
-        with self.watcher.snapshot(overview=False) as view:
-            campaign = rounds.current_campaign(view.history, collection)
-            if campaign and view.projection.jobs[campaign].sponsor != self.session.address:
-                return
-            running = rounds.running_campaigns(view.history, collection)
-            # While people record, the record changes all the time, and indexing a large one takes seconds.
-            version = (running, withdrawn, state.prompt_changes) if running else entries
-            if self._indexed.get(collection.number) == version:
-                return
-            if self.ledger.delivery(collection.number) is None or campaign is None:
-                self.ledger.add_delivery(Delivery.of(collection, self.session.address, WalletNode(self.session).folder))
-            indexing.index(self.ledger, collection, running)
-            intake.update_doubts(self.ledger, collection.number)
-            self._indexed[collection.number] = version
-
-    def _note_withdrawals(self, campaign: int) -> None:
-        if self.ledger.delivery(campaign) is None:
-            return
-        with self.watcher.snapshot(overview=False) as view:
-            withdrawn = len(view.history.find(Revoked, job_id=campaign))
-            if self._indexed.get(campaign, 0) != withdrawn:
-                intake.add_withdrawals(self.ledger, view.history, campaign)
-                self._indexed[campaign] = withdrawn

@@ -80,7 +80,7 @@ def _campaign_rows(view: ChainView) -> list[dict[str, Any]]:
 
 def _collection_row(view: ChainView, collection: Collection) -> dict[str, Any]:
     campaign = rounds.current_campaign(view.history, collection)
-    return describe_collection(collection, _status(view, campaign) if campaign else WITHOUT_CHAIN)
+    return describe_collection(view, collection, _status(view, campaign) if campaign else WITHOUT_CHAIN)
 
 
 def _collection_page(view: ChainView, collection: Collection) -> dict[str, Any]:
@@ -179,7 +179,7 @@ def describe_task(view: ChainView, task: SavedTask, action: PageAction, status: 
 def is_outdated(view: ChainView, status: TaskStatus) -> bool:
     """Return whether the download of datasets that a task has prepared has other items than the page now shows."""
     selections = status.result.get("selections", ())
-    return any(digest != selection_digest(view.reviews, number) for number, digest in selections)
+    return any(digest != selection_digest(view.reviews, view.history, number) for number, digest in selections)
 
 
 def find_namesake(view: ChainView, title: str, besides: int = 0) -> int | None:
@@ -267,13 +267,13 @@ def _campaign_row(view: ChainView, number: int) -> dict[str, Any]:
 
 def _contributions(view: ChainView, number: int) -> dict[str, Any] | None:
     """Return what a campaign keeps by person and by group, or None if this machine has not fetched the campaign."""
-    delivery = view.reviews.delivery(number)
-    if delivery is None:
+    index = view.index_of(number)
+    if index is None:
         return None
-    review = Review(delivery, view.reviews, view.names)
+    review = Review(index, view.names)
     people = sorted(review.people(), key=lambda each: -each.kept)
     return {
-        "has_recordings": delivery.has_recordings,
+        "has_recordings": index.collection.terms.has_recordings,
         "people": [asdict(each) | {"name": view.name(each.contributor or each.invitation)} for each in people],
         "groups": review.groups()[:MAX_GROUPS],
     }

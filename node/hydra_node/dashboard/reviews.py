@@ -9,12 +9,14 @@ from typing import Annotated, Any
 import msgspec
 from aiohttp import web
 
+from hydra_node.collection.entries import Terms
+from hydra_node.collection.index import ItemIndex
 from hydra_node.collection.review import display
-from hydra_node.collection.review.delivery import Delivery
-from hydra_node.collection.review.ledger import ItemState, ItemVerdict, ReviewLedger
-from hydra_node.collection.review.screening import LIMITS, ScreeningKind, unscreened
+from hydra_node.collection.review.screening import LIMITS, count_unmoderated
 from hydra_node.collection.review.submissions import PAGE_ITEMS, Review, ReviewedItem, ReviewedSubmission
+from hydra_node.collection.status import ItemState, ItemVerdict
 from hydra_node.datasets.campaign_manifest import correctable_columns
+from hydra_node.ipfs.blocks import Blocks
 from hydra_node.web.server import json_response, parse_query, read_json
 
 
@@ -45,49 +47,48 @@ class ReviewApi:
     """The dashboard's routes with which a sponsor browses a campaign's items, and drops, restores or corrects them.
 
     Attributes:
-        ledger: The items that this machine has fetched, and the decisions about them.
+        index_of: Returns a campaign's items, given its ID, or None if this machine has not fetched it. It may block.
         wallets: Returns the addresses of the local wallets. Only a campaign that one of them sponsors can be reviewed.
         names: Returns the contributors' names, by address.
         on_change: Called with a campaign's ID after each decision about it. It may block.
-        update: Called with a campaign's ID before the `ledger` is read, to bring that up to date. It may block.
+        blocks: Has the rejected items that a collection does not store.
     """
 
-    ledger: ReviewLedger
+    index_of: Callable[[int], ItemIndex | None]
     wallets: Callable[[], Container[str]]
     names: Callable[[], Mapping[str, str]]
     on_change: Callable[[int], None] = lambda _campaign: None
-    update: Callable[[int], None] = lambda _campaign: None
+    blocks: Blocks | None = None
 
     def routes(self) -> list[web.RouteDef]:
         path = "/jobs/{job:[0-9]{1,18}}/review"
         return [web.get(path, self._show), web.post(path, self._change)]
 
     async def _show(self, request: web.Request) -> web.StreamResponse:
-        delivery = await asyncio.to_thread(self._authorize, request)
+        index = await asyncio.to_thread(self._authorize, request)
         selection = parse_query(request, _Selection)
-        page = await asyncio.to_thread(self._page, delivery, selection)
+        page = await asyncio.to_thread(self._page, index, selection)
         return json_response(page)
 
     async def _change(self, request: web.Request) -> web.StreamResponse:
-        review = Review(await asyncio.to_thread(self._authorize, request), self.ledger)
+        review = Review(await asyncio.to_thread(self._authorize, request))
         change = await read_json(request, _Change)
         await asyncio.to_thread(_apply, review, change)
         await asyncio.to_thread(self.on_change, int(request.match_info["job"]))
         return web.json_response({})
 
-    def _authorize(self, request: web.Request) -> Delivery:
+    def _authorize(self, request: web.Request) -> ItemIndex:
         campaign = int(request.match_info["job"])
-        self.update(campaign)
-        delivery = self.ledger.delivery(campaign)
-        if delivery is None:
+        index = self.index_of(campaign)
+        if index is None:
             command = f"hydra-node campaign review {campaign}"
             raise web.HTTPNotFound(text=f"This computer has not fetched the data yet. If this lasts, run: {command}")
-        if delivery.sponsor not in self.wallets():
+        if index.collection.state.sponsor not in self.wallets():
             raise web.HTTPForbidden(text="Only a campaign's sponsor can review it.")
-        return delivery
+        return index
 
-    def _page(self, delivery: Delivery, selection: _Selection) -> dict[str, Any]:
-        review = Review(delivery, self.ledger, self.names())
+    def _page(self, index: ItemIndex, selection: _Selection) -> dict[str, Any]:
+        review, terms = Review(index, self.names(), _blocks=self.blocks), index.collection.terms
         number = selection.submission
         shows_items = number is not None or selection.doubted
         items = review.items(number, state=selection.state, start=selection.start) if shows_items else []
@@ -98,12 +99,12 @@ class ReviewApi:
         return {
             "totals": review.totals(),
             "submissions": [_submission(each) | {"name": review.name_of(each.contributor)} for each in submissions],
-            "items": [_item(delivery, each) | {"name": names[each.submission]} for each in items],
-            "has_recordings": delivery.has_recordings,
-            "classes": {name: column.names for name, column in correctable_columns(delivery.columns).items()},
+            "items": [_item(terms, each) | {"name": names[each.submission]} for each in items],
+            "has_recordings": terms.has_recordings,
+            "classes": {name: column.names for name, column in correctable_columns(terms.columns).items()},
             "page_size": PAGE_ITEMS,
-            "unmoderated": len(unscreened(delivery, self.ledger, ScreeningKind.MODERATION)),
-            "limits": LIMITS if delivery.has_texts else "only texts are checked for hate speech and threats",
+            "unmoderated": count_unmoderated(index),
+            "limits": LIMITS if terms.has_texts else "only texts are checked for hate speech and threats",
         }
 
 
@@ -125,7 +126,7 @@ def _submission(submission: ReviewedSubmission) -> dict[str, Any]:
     }
 
 
-def _item(delivery: Delivery, item: ReviewedItem) -> dict[str, Any]:
+def _item(terms: Terms, item: ReviewedItem) -> dict[str, Any]:
     return {
         "submission": item.submission,
         "index": item.index,
@@ -134,5 +135,5 @@ def _item(delivery: Delivery, item: ReviewedItem) -> dict[str, Any]:
         "flags": item.flags,
         "is_sensitive": display.is_sensitive(item),
         "cells": display.item_cells(item),
-        "correctable": [(name, item.row[name]) for name in correctable_columns(delivery.columns) if item.row],
+        "correctable": [(name, item.row[name]) for name in correctable_columns(terms.columns) if item.row],
     }

@@ -23,10 +23,10 @@ from aiohttp.typedefs import Handler
 
 from hydra_node.chain.rpc.client import RETRY_SECONDS
 from hydra_node.client.client import Client
-from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.folder import Collection
 from hydra_node.dashboard import commands, pages
 from hydra_node.dashboard.actions import CreateCampaign, ExportDataset, PageAction, ReopenCollection
-from hydra_node.dashboard.collections import ReviewIndex, describe_changes
+from hydra_node.dashboard.collections import describe_changes
 from hydra_node.dashboard.group import describe_group
 from hydra_node.dashboard.reviews import ReviewApi
 from hydra_node.dashboard.sentences import SentenceApi
@@ -40,6 +40,8 @@ from hydra_node.events import DashboardStarted, Listener
 from hydra_node.gateway.server import listen_url, load_certificate
 from hydra_node.hosting.certificate import ensure_certificate
 from hydra_node.hosting.network import HostedNetwork
+from hydra_node.ipfs.blockstore.offline import StoreClient
+from hydra_node.networks.own_host import own_collections
 from hydra_node.p2p.address import parse_listen
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
@@ -83,7 +85,6 @@ class Dashboard(WebServer):
         self._network = HostedNetwork(client)
         self._watcher = watcher
         self._runner = runner
-        self._reviews = reviews
         self._key = key.encode()
         self._client_in_use = asyncio.Lock()  # neither the client nor the network is thread-safe
         routes = [
@@ -98,9 +99,13 @@ class Dashboard(WebServer):
             web.get("/downloads/{task}/{ticket}", self._download),
             *reviews.routes(),
             *SentenceApi(client, runner.expire).routes(),
-            *TranscriptApi(client, reviews.ledger.collection, reviews.names, runner.expire).routes(),
+            *TranscriptApi(client, self._own_collection, reviews.names, runner.expire).routes(),
         ]
         super().__init__(_STATIC, _HEADERS, routes, self._require_key, identify=self._identify_caller)
+
+    def _own_collection(self, campaign: int) -> Collection | None:
+        collections = own_collections(self._client.config.home, self._client.session.host_key)
+        return collections.get(campaign) if collections else None
 
     def _identify_caller(self, request: web.Request) -> str:
         """Return a name for rate limits if a request has the key, or else "".
@@ -125,11 +130,9 @@ class Dashboard(WebServer):
         # The tasks come first. One that has opened a job is then never seen before the chain has that job.
         found = self._runner.tasks()
         downloads = {name: self._download_of(task) for name, (task, _, _) in found.items()}
-        collection = self._reviews.ledger.collection(int(job)) if job else None
+        collection = self._own_collection(int(job)) if job else None
         number = collection.number if collection else int(job or 0)
         download = ExportDataset(number=number).task_name if job else "datasets"
-        for each in {number, *(found[download][1].copied_campaigns if download in found else ())}:
-            self._reviews.update(each)
         with self._watcher.snapshot(overview=not job) as view:
             tasks = {name: pages.describe_task(view, *each) | downloads[name] for name, each in found.items()}
             if path == "/machine":
@@ -137,7 +140,7 @@ class Dashboard(WebServer):
             else:
                 page = pages.job_page(view, number) if job else pages.overview(view)
             if page and collection and page["is_own"]:
-                page |= describe_changes(self._client.collection(number), collection.state.prompt_changes)
+                page |= describe_changes(collection)
                 page |= describe_texts(collection) | describe_models(view, self._client.config.home)
             if download in found:
                 tasks[download]["is_outdated"] = pages.is_outdated(view, found[download][2])
@@ -179,8 +182,6 @@ class Dashboard(WebServer):
 
     def _checked(self, action: PageAction) -> PageAction:
         """Return an action with its `withdrawals` as of now. Raises HydraError if it conflicts with what exists."""
-        for number in action.copied_campaigns:
-            self._reviews.update(number)
         with self._watcher.snapshot(overview=True) as view:
             _require_distinct_title(view, action)
             marks = action.withdrawal_marks(view)
@@ -268,9 +269,7 @@ def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] =
             runner = TaskRunner(folder, session.config.environment())
             stack.enter_context(runner.running())
             await asyncio.to_thread(delete_copies_of_other_chains, runner)
-            ledger = ReviewLedger.of(home, chain)
-            index = ReviewIndex(session, watcher, ledger)
-            reviews = ReviewApi(ledger, wallets, watcher.names, runner.expire, index.update)
+            reviews = ReviewApi(watcher.index_of, wallets, watcher.names, runner.expire, StoreClient(host.store))
             server = Dashboard(client, watcher, runner, reviews, key)
             async with server.running(address, port, tls) as chosen:
                 url = f"{listen_url(address, chosen, secure=tls is not None)}#key={key}"

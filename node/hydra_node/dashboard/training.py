@@ -260,7 +260,8 @@ def _assessment(view: ChainView, curve: ValidationCurve) -> dict[str, Any] | Non
 
 def _names_by_pseudonym(view: ChainView) -> dict[str, str]:
     """Return the names that the organizer knows for the speakers in a model's results."""
-    return {pseudonym(view.reviews.network, account): name for account, name in view.names.items()}
+    networks = {each.terms.network for each in view.reviews.folder.all()}  # a collection keeps that of its first chain
+    return {pseudonym(network, account): name for network in networks for account, name in view.names.items()}
 
 
 def describe_comparison(view: ChainView, outcome: Outcome) -> dict[str, Any] | None:

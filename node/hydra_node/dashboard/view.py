@@ -10,6 +10,8 @@ from typing import Any
 
 from cachetools.func import ttl_cache
 
+from hydra_node.campaigns import intake, rounds
+from hydra_node.campaigns.reviews import Reviews
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, projection_of
@@ -17,7 +19,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import greeting
-from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.index import ItemIndex
 from hydra_node.evaluation.results import Assessment, Outcome
 from hydra_node.ipfs.blocks import Blocks
 from hydra_node.jobs import records
@@ -66,7 +68,7 @@ class ChainView:
     stake_of: Callable[[str], int]
     names: Mapping[str, str]
     computers: Callable[[], list[Computer]]
-    reviews: ReviewLedger
+    reviews: Reviews
     kept_models: Callable[[], list[KeptModel]]
     stopped_job: Callable[[int], StoppedJob | None]
     run_of: Callable[[int], RunFolder]
@@ -77,6 +79,15 @@ class ChainView:
     def is_hosted(self) -> bool:
         """Whether the chain belongs to a hosted network, whose tokens are only credits, and not to a public one."""
         return self.chain_id == HOSTED_CHAIN
+
+    def index_of(self, campaign: int) -> ItemIndex | None:
+        """Return the items of a campaign's collection, or None if this machine has not fetched it. Blocking."""
+        collection = self.reviews.folder.get(campaign)
+        if collection is None:
+            return None
+        # A wallet's node follows only the campaigns that run, and may pause for a minute, which is too long for this.
+        intake.take_withdrawals(collection, self.history, self.reviews.earlier)
+        return rounds.current_index(self.history, collection)
 
     def name(self, account: str) -> str:
         """Return the name of the person, member or local wallet with this address, or else the abbreviated address."""
@@ -121,6 +132,11 @@ class ChainWatcher:
         rpc = self._client.rpc
         return dict(rpc.request(greeting.NAMES)) if rpc.host_key else {}
 
+    def index_of(self, campaign: int) -> ItemIndex | None:
+        """Poll the chain, and return what `ChainView.index_of` returns. Blocking."""
+        with self.snapshot(overview=False) as view:
+            return view.index_of(campaign)
+
     @contextlib.contextmanager
     def snapshot(self, *, overview: bool) -> Iterator[ChainView]:
         """Poll the chain and yield a view of it, which no other thread of the dashboard advances meanwhile. Blocking.
@@ -131,7 +147,7 @@ class ChainWatcher:
         client = self._client
         with self._lock:
             client.history.poll()
-            reviews = ReviewLedger.of(self._home, client)
+            reviews = Reviews.of(self._home, client)
             yield ChainView(
                 chain_id=client.rpc.chain_id,
                 training_registry=client.training.address,

@@ -30,7 +30,7 @@ _FORMAT = "hydra-dataset-2"
 
 
 class ContentSource(Protocol):
-    """Anything that fetches IPFS content by its CID and verifies its hash, such as an `Blocks`."""
+    """Anything that fetches IPFS content by its CID and verifies its hash, such as `Blocks`."""
 
     def cat(self, cid: Cid, max_bytes: int = ...) -> bytes:
         """Return the contents of the file with this CID, which may have at most `max_bytes`."""
@@ -40,18 +40,20 @@ class ContentSource(Protocol):
 
 
 class CheckResult(StrEnum):
-    """Whether people have reviewed a contributed row. Listeners or the sponsor confirm it; only the sponsor corrects
-    it. An unscored row has not even been seen by a validator.
+    """Whether people have reviewed a contributed row. An unscored row has not even been seen by a validator.
+
+    Listeners or the sponsor confirm a row. `CORRECTED` is the sponsor's work.
     """
 
     UNSCORED = auto()
     UNCHECKED = auto()
     CONFIRMED = auto()
     CORRECTED = auto()
+    CORRECTED_BY_LISTENER = auto()
 
 
 class Correction(NamedTuple):
-    """The sponsor's correction of one cell of a contributed row, such as a transcript or a label.
+    """A correction of one cell of a contributed row, such as a transcript or a label.
 
     `value` replaces the `original` in the `column` when the dataset is read. The submitted file stays unchanged.
     """
@@ -71,7 +73,7 @@ class RowCheck(NamedTuple):
         votes_against: How many listeners voted to drop the recording.
         doubt: The validator's estimate, from 0 to 1, that something is wrong with the recording. None for other rows.
         fault: The likeliest reason for that doubt, such as "clipping" or "none". Empty for other rows.
-        corrections: The cells that the sponsor has replaced. Readers of the dataset get the new values.
+        corrections: The cells that the sponsor or a listener has replaced. Readers of the dataset get the new values.
     """
 
     item: int

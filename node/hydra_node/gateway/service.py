@@ -12,12 +12,12 @@ from typing import Annotated
 from aiohttp.web import AbstractRouteDef, RouteDef
 from msgspec import Meta
 
+from hydra_node.campaigns import rounds
 from hydra_node.chain.amounts import ETHER, Amount
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.client.client import Client
-from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.daemon.training import limit_source, train_within
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.escrow.listing import require_job
@@ -37,7 +37,7 @@ from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.gateway.people.access import AccessApi, HostedPeople
 from hydra_node.gateway.people.dictation import DictationApi
 from hydra_node.gateway.people.given import GivenApi
-from hydra_node.gateway.people.indexer import keep_indexed
+from hydra_node.gateway.people.keeper import keep_collections
 from hydra_node.gateway.people.listening import ListeningApi
 from hydra_node.gateway.people.offers import Offers
 from hydra_node.gateway.people.relayer import PeopleRelayer
@@ -229,16 +229,15 @@ async def _serving_visitors(
 @contextlib.asynccontextmanager
 async def _serving_people(host: Host, chain: ChainClient, people: HostedPeople) -> AsyncIterator[list[RouteDef]]:
     """Run the parts of a host's page that take its people's uploads, votes and texts, and yield their routes."""
-    reviews = replace(ReviewLedger.of(host.directory, chain), collections=people.collections)
-    listening = ListeningApi(host, chain, reviews, people.book)
-    given = GivenApi(people.collections, reviews, people.book)
-    offers = Offers(people.book, reviews)
-    writing = WritingApi(people.collections, reviews, people.book)
+    index_of = partial(rounds.current_index, chain.history)
+    listening = ListeningApi(chain.history, people.collections, people.book)
+    given = GivenApi(people.collections, index_of, people.book)
+    offers = Offers(people.book, index_of)
+    writing = WritingApi(people.collections, index_of, people.book)
     dictation = DictationApi(people.book, people.shared_model)
     async with (
         PeopleRelayer(host, chain, people, offers).running() as relayer,
-        in_background(listening.run(), keep_indexed(chain, reviews, people.collections, offers.refresh)),
-        in_background(writing.run(), dictation.run()),
+        in_background(keep_collections(host, chain, people.collections, people.book), dictation.run()),
     ):
         data = PeopleDataApi(relayer, offers, people, host.directory)
         yield [route for api in (data, listening, given, writing, dictation) for route in api.routes()]

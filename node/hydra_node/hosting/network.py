@@ -466,16 +466,15 @@ class HostedNetwork:
     def people(self) -> list[PersonStatus]:
         """List the people who have joined the page. Raises HydraError if the network is not running."""
         self._require_running()
-        totals = self._current_record().totals()
-        books = [each.state.texts for each in self._folder.collections.all()]
+        states = [each.state for each in self._folder.collections.all()]
         people = []
         with contextlib.ExitStack() as stack, self._people() as book:
             ledgers = [stack.enter_context(BrowserLedger.opened(each)) for each in self._folder.path.glob(TAB_LEDGERS)]
             for each in book.everybody():
                 work = [ledger.statement(each.account.lower()).account for ledger in ledgers]
                 trained = sum(one.samples for one in work), any(one.is_banned for one in work)
-                items = totals.get(each.account, Credits()).items
-                texts = sum(one.count_by(each.account) for one in books)
+                items = sum(one.count_given(each.account) for one in states)
+                texts = sum(one.texts.count_by(each.account) for one in states)
                 people.append(PersonStatus(each.number, each.name, each.state, items, *trained, each.invitation, texts))
         return people
 

@@ -12,7 +12,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc import hosted_url
-from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.review import earlier
 from hydra_node.errors import HydraError
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.recovery.chain_record import ChainRecord
@@ -55,13 +55,13 @@ def erase_withdrawn(folder: HostFolder, is_being_scored: Callable[[int], bool]) 
             (withdrawn if upload.withdrawn and may_erase else kept).add(upload.received.payload)
         if examples := collection.state.examples:
             kept.add(examples.payload)
-    if payloads := [Cid.parse(each) for each in withdrawn - kept]:
+    if payloads := [Cid.parse(each) for each in withdrawn - kept - {""}]:
         for store in block_stores(folder):
             erase(store, payloads)
-        # Those of former chains too, which nothing else opens any more.
+        # Earlier releases have repeated corrections in databases, also in those of former chains.
         name = f"{hosted_url.label_of(folder.identity().public_key)}-*.sqlite"
         for path in (each for pattern in _REVIEWS for each in folder.path.parent.glob(f"{pattern}/{name}")):
-            ReviewLedger(path).forget(map(str, payloads))
+            earlier.forget(path, map(str, payloads))
 
 
 def block_stores(folder: HostFolder) -> list[BlockStore]:
@@ -90,7 +90,8 @@ def release_scored(folder: HostFolder, history: EventStore, released: set[str]) 
         is_owners = all(each.sponsor == owner for each in collection.state.rounds)
         running = running_campaigns(history, collection)
         for upload in collection.uploads():
-            is_kept = is_owners and None not in upload.rows  # a collection does not keep a malformed item
+            # A collection does not keep a malformed item, nor what nobody has fetched into it.
+            is_kept = is_owners and upload.received.payload and None not in upload.rows
             is_done = is_kept and upload.submitted and not upload.awaits_result(running)
             (done if is_done else needed).add(upload.received.payload)
         if examples := collection.state.examples:

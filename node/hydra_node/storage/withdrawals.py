@@ -67,13 +67,14 @@ def find_withdrawn(
         on_chain = (each for each in lineage.origins if each.network == network and each.submission in revoked)
         withdrawn.update(each for each in on_chain if not holders.upload_withdrawn_at.get(each))
     if withdrawn:
-        rows, submissions = lineage.count(withdrawn), len({each.whole for each in withdrawn})
-        text = (
-            f"left out {pluralize(rows, 'item')} of {pluralize(submissions, 'withdrawn submission')}; "
-            "earlier exports, jobs and models are unchanged"
-        )
-        report(Notice(text))
+        report(describe_withdrawn(lineage.count(withdrawn), len({each.whole for each in withdrawn})))
     return withdrawn
+
+
+def describe_withdrawn(rows: int, submissions: int) -> Notice:
+    """Return the notice that a new dataset lacks so many `rows` of so many withdrawn `submissions`."""
+    left_out = f"left out {pluralize(rows, 'item')} of {pluralize(submissions, 'withdrawn submission')}"
+    return Notice(f"{left_out}; earlier exports, jobs and models are unchanged")
 
 
 def withdrawn_from(collections: Collections | None, lineage: Lineage) -> set[RowOrigin]:

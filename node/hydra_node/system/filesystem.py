@@ -12,7 +12,7 @@ import stat
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -135,6 +135,17 @@ def append_private(path: Path, data: bytes) -> None:
         _flush_drive(file.fileno())
     if is_new:
         sync_directory(path.parent)
+
+
+def overwrite(path: Path, parts: Mapping[int, bytes]) -> None:
+    """Write some `parts` of an existing file durably, each at its offset. A crash may leave any of them incomplete."""
+    with _when_free(lambda: path.open("r+b")) as file:
+        for offset, data in parts.items():
+            file.seek(offset)
+            file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+        _flush_drive(file.fileno())
 
 
 def create_private(path: Path, data: bytes) -> None:

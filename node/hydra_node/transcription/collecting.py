@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from hydra_node.collection import files, parts
 from hydra_node.collection.entries import Archived, ArchivePart, Drafted
 from hydra_node.collection.folder import Collection
+from hydra_node.collection.tables import write_texts_table
 from hydra_node.collection.texts import TextState, clean_text
 from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.datasets import audio
@@ -110,7 +111,7 @@ def add_recordings(
                 report(Notice(f"warning: left out {failures[-1]}"))
     if failures and len(failures) == len(sources):
         raise failures[0]
-    parts.write_table(collection)
+    write_texts_table(collection)
     added = max(0, len(collection.state.texts.archive_clips()) - before)
     report(Note(f"added {pluralize(added, 'part')} to collection {collection.number}"))
     return added
@@ -320,7 +321,7 @@ def draft_parts(collection: Collection, model: Callable[[], Path], name: str, th
             try:
                 heard = hear_clip(drafter, files.read_clip(collection.path, clip))
             except files.DamagedFileError as error:
-                if clip in collection.state.clips():  # and not merely withdrawn meanwhile
+                if collection.state.has_clip(clip):  # and not merely withdrawn meanwhile
                     report(Notice(f"warning: {error}"))
                 return None
             return Drafted(
@@ -338,7 +339,7 @@ def draft_parts(collection: Collection, model: Callable[[], Path], name: str, th
                 drafts += [found] if found else []
             parts.add_drafts(collection, drafts)
             done += len(drafts)
-    parts.write_table(collection)
+    write_texts_table(collection)
     return done
 
 

@@ -7,12 +7,12 @@ import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
-from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.entries import Screened
 from hydra_node.dashboard.reviews import ReviewApi
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, accessibility_issues, require_browser
 from tests.support.dashboards import KEY, chainless_dashboard
 from tests.support.ipfs.datasets import picture, write_files
-from tests.support.reviews import deliver, write_recordings, write_rows
+from tests.support.reviews import Delivered, deliver, write_recordings, write_rows
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 REQUESTS = [
@@ -44,24 +44,31 @@ def sources(folder: Path) -> list[Path]:
 
 
 @pytest.fixture(scope="module")
-def ledger(tmp_path_factory: pytest.TempPathFactory) -> ReviewLedger:
-    return ReviewLedger(tmp_path_factory.mktemp("review") / "ledger")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("review")
 
 
 @pytest.fixture(scope="module")
-def page(ledger: ReviewLedger) -> Iterator[Page]:
-    """A browser that has opened the dashboard. Campaigns 1 to 5 hold the `sources`."""
+def campaigns() -> dict[int, Delivered]:
+    return {}
+
+
+@pytest.fixture(scope="module")
+def page(folder: Path, campaigns: dict[int, Delivered]) -> Iterator[Page]:
+    """A browser that has opened the dashboard. Campaigns 1 to 5 hold the `sources`, and 6 awaits recordings."""
     chromium = require_browser()
-    folder = ledger.path.parent
     sponsor = WalletStore(folder / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
     for number, source in enumerate(sources(folder), 1):
-        deliver(ledger, source, *SUBMISSIONS, campaign=number, sponsor=sponsor)
-    ledger.write("UPDATE items SET moderation = '' WHERE campaign = ?", [(1,)])
-    flags = [("hate speech", "", 1), ("", "e-mail address", 5)]
-    ledger.write(
-        f"UPDATE items SET moderation = ?, personal_data = ? WHERE submission = {2**32 + 1} AND item = ?", flags
-    )
-    server = chainless_dashboard(folder, ReviewApi(ledger, lambda: [sponsor], dict))
+        campaigns[number] = deliver(folder, source, *SUBMISSIONS, campaign=number, sponsor=sponsor)
+    campaigns[6] = deliver(folder, source, *SUBMISSIONS, campaign=6, sponsor=sponsor, is_stored=False)
+    screened = [
+        Screened(upload=at, kind="moderation", flags=dict.fromkeys(range(len(marks)), ""))
+        for at, marks in enumerate(SUBMISSIONS, 1)
+    ]
+    screened += [Screened(upload=1, kind="moderation", flags={1: "hate speech"})]
+    campaigns[1].collection.record(lambda _: screened)
+    indexes = {number: each.index for number, each in campaigns.items()}
+    server = chainless_dashboard(folder, ReviewApi(indexes.get, lambda: [sponsor], dict, blocks=campaigns[1].blocks))
     background = Background()
     try:
         with background.entered(server.running("127.0.0.1", 0)) as port, sync_playwright() as playwright:
@@ -160,12 +167,10 @@ def test_saving_one_correction_keeps_what_is_typed_in_another_card(page: Page) -
     expect(other.get_by_role("textbox")).to_have_value("The second.")
 
 
-def test_a_clip_that_was_listed_before_it_was_stored_plays(page: Page, ledger: ReviewLedger) -> None:
-    store = f"UPDATE submissions SET is_stored = ? WHERE submission = {5 << 32 | 1}"
-    ledger.write(store, [(False,)])
-    visit(page, "5?submission=1")
+def test_a_clip_that_was_listed_before_it_was_stored_plays(page: Page, campaigns: dict[int, Delivered]) -> None:
+    visit(page, "6?submission=1")
     first = page.locator(".items li").first
     expect(first).to_contain_text("on its way")
-    ledger.write(store, [(True,)])
+    campaigns[6].store()
     first.locator("audio").evaluate("player => player.play()")
     expect(first.locator("audio")).to_have_js_property("currentTime", 1)

@@ -17,15 +17,15 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from hydra_node.chain.rpc import hosted_url
 from hydra_node.collection.entries import Assessed, ItemFindings
 from hydra_node.collection.files import DamagedFileError, to_row
 from hydra_node.collection.folder import SET_ASIDE_SECONDS
+from hydra_node.collection.index import final_index
 from hydra_node.collection.record import NAMES
-from hydra_node.collection.review import indexing, votes
-from hydra_node.collection.review.delivery import Delivery, submission_number
-from hydra_node.collection.review.ledger import ItemVerdict, ReviewLedger
+from hydra_node.collection.review import votes
 from hydra_node.collection.review.submissions import Review
+from hydra_node.collection.state import submission_number
+from hydra_node.collection.status import ItemVerdict
 from hydra_node.errors import HydraError
 from hydra_node.gateway.people.store import PeopleStore
 from hydra_node.hosting import upkeep
@@ -33,7 +33,6 @@ from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.recovery.backups import discard_unpacked, restore_backup, write_backup
 from hydra_node.hosting.recovery.chain_record import ChainRecord
 from hydra_node.p2p.identity import Identity
-from hydra_node.system import database
 from tests.support.collections import SPEECH, create, give_all, holds, recording, want
 
 pytestmark = [
@@ -100,10 +99,6 @@ class Schedule:
         self.folder = HostFolder(root / "home/host")
         self.collection = create(self.folder.path)
         Identity.load_or_create(self.folder.key_file)
-        label = hosted_url.label_of(self.folder.identity().public_key)
-        self.ledger = ReviewLedger(
-            self.folder.path / f"page/nodes/a/b/reviews/{label}-1.sqlite", self.folder.collections
-        )
         with PeopleStore.opened(self.folder.people_file) as book:
             self.people = [book.join(name, 1, 9) for name in PEOPLE]
         self.clips: dict[str, Clip] = {}
@@ -119,10 +114,8 @@ class Schedule:
         found = [(row["text"], each, at) for each in self.collection.uploads() for at, row in enumerate(each.rows)]
         return self.random.choice(found) if found else None
 
-    def review(self, folder=None, ledger=None):
-        collection, ledger = (folder or self.folder).collections.get(1), ledger or self.ledger
-        indexing.index(ledger, collection, running=())
-        return Review(Delivery.of(collection, "x", self.root), ledger)
+    def review(self, collection=None):
+        return Review(final_index(collection or self.collection))
 
     # What people and the organizer do
 
@@ -135,17 +128,14 @@ class Schedule:
     def vote(self):
         """The validator checks what it has got, unless its vote lapses, and somebody confirms a recording."""
         unchecked = [each for each in self.collection.uploads() if each.rows and not each.assessed]
-        found = ItemFindings(advice="", clip="{}")
+        found = ItemFindings(advice="", clip='{"seconds": 1}')
         checks = [Assessed(upload=each.number, items=(found,) * len(each.rows), is_checked=True) for each in unchecked]
         self.attempt(lambda: self.collection.record(lambda _: checks))
-        self.review()
-        listener = votes.ClipListener(1, self.random.choice(self.people).account)
-        if clip := votes.assign_clip(self.ledger, listener):
-            text = self.collection.state.with_payload(clip.payload)[0].rows[clip.item]["text"]
-            if self.attempt(lambda: votes.cast_vote(self.ledger, listener, clip.ticket, ItemVerdict.KEEP)):
-                # One that the organizer's decision has overtaken is a skip.
-                [[verdict]] = self.ledger.read("SELECT verdict FROM votes WHERE ticket = ?", clip.ticket)
-                self.clips[text].votes += verdict == ItemVerdict.KEEP
+        account, index = self.random.choice(self.people).account, final_index(self.collection)
+        if held := votes.ListeningQueue().assign(index, account):
+            [(upload, place)] = self.collection.state.items_with(held.clip)
+            if self.attempt(lambda: votes.cast_vote(index, account, held.clip, ItemVerdict.KEEP)):
+                self.clips[upload.rows[place]["text"]].votes += 1
 
     def decide(self):
         if picked := self.pick():
@@ -198,7 +188,6 @@ class Schedule:
             self.clips[text].is_damaged = True
 
     def start(self):
-        database.discard_if_damaged(self.ledger.path)
         discard_unpacked(self.folder)
         upkeep.tidy_collections(self.folder)
         upkeep.erase_withdrawn(self.folder, lambda _campaign: False)
@@ -211,7 +200,7 @@ class Schedule:
         with PeopleStore.opened(folder.people_file) as book:
             assert [book.with_secret(each.secret) for each in self.people] == self.people
         collection = folder.collections.get(1)
-        review = self.review(folder, ReviewLedger(self.root / f"index-{self.random.random()}.sqlite"))
+        review = self.review(collection)
         seen = []
         for upload in collection.uploads():
             for index, row in enumerate(upload.rows):

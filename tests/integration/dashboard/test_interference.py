@@ -13,10 +13,10 @@ from unittest.mock import MagicMock
 import aiohttp
 import pytest
 
+from hydra_node.campaigns.reviews import Reviews
 from hydra_node.chain.bindings.events import Revoked
 from hydra_node.collection.entries import Terms
 from hydra_node.collection.folder import Collections
-from hydra_node.collection.review.ledger import ReviewLedger
 from hydra_node.dashboard import upkeep, worker
 from hydra_node.dashboard.actions import (
     DRAFT,
@@ -140,7 +140,7 @@ async def test_a_withdrawal_that_no_chain_knows_deletes_the_download(runner: Tas
     terms = Terms(campaign=1, network="", sponsor=ADA, title="", columns=columns, license="", consent="")
     collection = collections.create(terms)
     collection.receive([items.encode(columns, {"text": "habari"})], ADA, "payload", b"commitment")
-    view = snapshot(reviews=ReviewLedger(tmp_path / "reviews.sqlite", collections))
+    view = snapshot(reviews=Reviews(collections, is_own_host=True))
     download = prepare_download(runner, 1, withdrawal_mark(view, 1))
     await tend(runner, view)
     assert download.archive()

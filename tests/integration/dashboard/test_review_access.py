@@ -7,8 +7,6 @@ import pytest
 
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.client.client import Client
-from hydra_node.collection.review.ledger import ReviewLedger
-from hydra_node.collection.review.submissions import Review
 from hydra_node.dashboard.reviews import ReviewApi
 from hydra_node.session.config import Config
 from tests.support.dashboards import WITH_KEY, chainless_dashboard
@@ -28,11 +26,11 @@ async def test_who_can_see_submissions_and_drop_it(tmp_path: Path, case: str) ->
     keystore, headers, status = CASES[case]
     sponsor = WalletStore(tmp_path / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
     rows = write_rows(tmp_path / "rows.jsonl", [{"text": "a private text"}])
-    ledger = ReviewLedger(tmp_path / "ledger")
-    review = Review(deliver(ledger, rows, ".", sponsor=sponsor), ledger)
+    delivered = deliver(tmp_path, rows, ".", sponsor=sponsor)
+    review = delivered.review
     session = Client(Config(home=tmp_path, keystore=tmp_path / keystore)).session
     changed: list[int] = []
-    desk = ReviewApi(ledger, session.wallet_names, dict, changed.append)
+    desk = ReviewApi({1: delivered.index}.get, session.wallet_names, dict, changed.append)
     async with chainless_dashboard(tmp_path, desk).running("127.0.0.1", 0) as port:
         url = f"http://127.0.0.1:{port}"
         async with aiohttp.ClientSession(url, headers={"Origin": url}) as http:

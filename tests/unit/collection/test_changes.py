@@ -21,14 +21,11 @@ from hydra_node.collection.entries import (
     Voted,
 )
 from hydra_node.collection.folder import MAX_UNDOS, SET_ASIDE_SECONDS, CollectionClosedError, Collections
-from hydra_node.collection.review import indexing
-from hydra_node.collection.review.delivery import Delivery
-from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.index import index_of
 from hydra_node.collection.review.submissions import Review
 from hydra_node.datasets.campaign_manifest import Correction
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_node.gateway.people.room import count_given
 from tests.support.collections import contents, create, give, give_all, holds, offer, recording, want
 
 
@@ -193,7 +190,7 @@ def test_an_item_is_brought_back_only_a_few_times_and_counts_once(collection):
     collection.withdraw([upload.number])
     with pytest.raises(HydraError, match="no longer be undone"):
         collection.undo_withdrawal(upload.number)
-    assert count_given(collection.uploads(), "ada") == 1
+    assert collection.state.count_given("ada") == 1
 
 
 @pytest.mark.parametrize("is_closed", [False, True])
@@ -233,7 +230,5 @@ def test_an_upload_from_before_a_new_chain_counts_while_it_waits_for_its_check(c
     names = dict.fromkeys(("network", "sponsor", "policy"), "x")
     collection.record(lambda _: [Round(campaign=101, items_wanted=9, seconds=9, **names)])
     give(collection, "after")
-    ledger = ReviewLedger(tmp_path / "review.sqlite")
-    indexing.index(ledger, collection, running=[101])
-    [item] = Review(Delivery.of(collection, "x", tmp_path), ledger).items(state="kept")
+    [item] = Review(index_of(collection, frozenset([1]))).items(state="kept")
     assert (item.row["text"], item.check.result) == ("before", "unscored")

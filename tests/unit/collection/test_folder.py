@@ -140,7 +140,7 @@ def test_a_withdrawal_that_a_crash_interrupts_is_finished(tmp_path, monkeypatch)
 def test_a_newer_format_is_refused_before_anything_is_written(tmp_path, monkeypatch):
     collection = create(tmp_path)
     with monkeypatch.context() as patch:
-        patch.setattr(record, "FORMAT", 2)
+        patch.setattr(record, "FORMAT", record.FORMAT + 1)
         collection.close()
     before = (collection.path / record.NAMES[0]).read_bytes()
     with pytest.raises(NewerFormatError):

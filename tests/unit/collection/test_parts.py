@@ -9,6 +9,7 @@ import pytest
 from hydra_node.collection import copies, files, parts
 from hydra_node.collection.entries import Drafted
 from hydra_node.collection.folder import TEXTS_TABLE_FILE, Collections
+from hydra_node.collection.tables import write_texts_table
 from hydra_node.collection.texts import ORGANIZER, TextState
 from hydra_node.errors import HydraError
 from tests.support.collections import add_archive, create, give, give_all, holds, reopened
@@ -80,7 +81,7 @@ def test_a_withdrawal_erases_the_texts_and_undoing_it_brings_them_back(collectio
     parts.add_drafts(collection, [Drafted(clip=regretted, text="a guessed secret")])
     parts.write_texts(collection, regretted, {"bola": "a heard secret"})
     parts.write_texts(collection, kept, {"bola": "harmless"})
-    parts.write_table(collection)
+    write_texts_table(collection)
 
     collection.withdraw_items(upload.number, [0])
     assert not holds(collection.path, "secret") and reopened(collection).state.texts.of(kept).text == "harmless"
@@ -153,7 +154,7 @@ def test_the_table_keeps_drafts_apart_and_formulas_out(collection):
     parts.add_drafts(collection, [Drafted(clip=each, text="guess", confidence=0.5) for each in (drafted, accepted)])
     parts.write_texts(collection, accepted, {"ada": "guess"})
     parts.write_texts(collection, written, {"ada": "=1+1"})
-    parts.write_table(collection)
+    write_texts_table(collection)
     rows = csv.DictReader((collection.path / TEXTS_TABLE_FILE).read_text(encoding="utf-8-sig").splitlines())
     assert [(each["text"], each["accepted_draft"], each["draft"]) for each in rows] == [
         ("", "", "guess"),

@@ -16,8 +16,7 @@ from harness.scripted_person import ScriptedPerson
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.collection.entries import Assessed, ClipVote, Decided, Decision, Entry, ItemFindings, Terms, Voted
 from hydra_node.collection.folder import Collection, Collections
-from hydra_node.collection.review import indexing
-from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.index import index_of
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
 from hydra_node.gateway.people.access import AccessApi, HostedPeople
@@ -43,7 +42,7 @@ def naming(*names: str) -> bytes:
 @dataclass
 class Page:
     collection: Collection
-    ledger: ReviewLedger
+    ended: set[int]
     book: PeopleStore
     ada: ScriptedPerson
     eve: ScriptedPerson
@@ -72,21 +71,22 @@ async def page(tmp_path: Path) -> AsyncIterator[Page]:
     collections = Collections(tmp_path)
     names = dict.fromkeys(("network", "sponsor", "license", "consent"), "x")
     collection = collections.create(Terms(campaign=7, title="Our voices", columns=COLUMNS, **names))
-    ledger = ReviewLedger(tmp_path / "reviews.sqlite", collections)
+    ended = set[int]()
     async with contextlib.AsyncExitStack() as stack:
         book = stack.enter_context(PeopleStore.opened(tmp_path / "people.sqlite"))
         access = AccessApi(HostedPeople(book, {}.get, Wallet.create(), collections))
-        gateway = Gateway(GivenApi(collections, ledger, book).routes(), access=access)
+        gateway = Gateway(
+            GivenApi(collections, lambda each: index_of(each, frozenset(ended)), book).routes(), access=access
+        )
         port = await stack.enter_async_context(gateway.running("127.0.0.1", 0))
         links = [book.join(name, 1, 2).link(f"http://127.0.0.1:{port}") for name in ("Ada", "Eve")]
         people = [await stack.enter_async_context(ScriptedPerson.opening(each)) for each in links]
-        yield Page(collection, ledger, book, *people)
+        yield Page(collection, ended, book, *people)
 
 
 async def test_each_item_has_its_state_and_its_reason_also_after_the_end(page: Page) -> None:
     upload = page.give("Ada", "good", "voted out", "dropped", "noise", "private")
     page.give("Eve", "of another")
-    indexing.index(page.ledger, page.collection, running=[7])
     assert {each["state"] for each in (await items_of(page.ada)).values()} == {"received"}
 
     fine = ItemFindings(advice="", score=64, score_reason="")
@@ -99,7 +99,7 @@ async def test_each_item_has_its_state_and_its_reason_also_after_the_end(page: P
     ]
     page.collection.record(lambda _: entries)
     page.collection.close()
-    indexing.index(page.ledger, page.collection, running=[])
+    page.ended.add(7)
     assert {text: (each["state"], each["reason"]) for text, each in (await items_of(page.ada)).items()} == {
         "good": ("accepted", ""),
         "voted out": ("left_out", "wrong_words"),

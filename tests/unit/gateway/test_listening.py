@@ -1,7 +1,7 @@
 """Listeners on a host's page: who hears what, what votes decide, and how they travel to the sponsor."""
 
 import csv
-import math
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,24 +12,24 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 from aiohttp import web
+from msgspec.structs import replace
 
-from hydra_node.campaigns import exchange, intake
+from hydra_node.campaigns import exchange, intake, rounds
 from hydra_node.chain.bindings.events import JobOpened, Revoked
+from hydra_node.collection import parts
+from hydra_node.collection.entries import Decided, Decision
 from hydra_node.collection.folder import Collections
 from hydra_node.collection.review import votes
-from hydra_node.collection.review.delivery import Delivery
-from hydra_node.collection.review.ledger import ItemVerdict, ReviewLedger
-from hydra_node.collection.review.submissions import Review
-from hydra_node.datasets import items
+from hydra_node.collection.status import ItemVerdict
+from hydra_node.datasets.campaign_manifest import Correction
 from hydra_node.errors import HydraError
-from hydra_node.gateway.people import listening
+from hydra_node.gateway.people import keeper, listening, tickets
 from hydra_node.gateway.people.store import PeopleStore, Person, PersonState
 from hydra_node.p2p.admission import MemberEntry
 from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.transport.frames import Message
-from tests.support.collections import create
 from tests.support.events import FakeHistory
-from tests.support.reviews import account, deliver, select, write_recordings
+from tests.support.reviews import Delivered, account, deliver, measure, select, write_recordings
 
 FIRST, SECOND = 2**32 + 1, 2**32 + 2
 MEMBERS = {
@@ -41,31 +41,36 @@ MEMBERS = {
 
 @dataclass
 class Campaign:
-    """An open campaign, with the page's ledger and the sponsor's. Person 1 has recorded one clip, and person 2 four."""
+    """An open campaign, with the page's collection and the sponsor's. Person 1 has recorded one clip, and 2 four."""
 
     history: Any
-    delivery: Delivery
-    page: ReviewLedger
-    sponsor: ReviewLedger
+    page: Delivered
+    sponsor: Delivered
+    queue: votes.ListeningQueue
 
-    def assign(self, person: int) -> votes.AssignedClip | None:
-        return votes.assign_clip(self.page, listener(person))
+    @property
+    def collections(self) -> Collections:
+        return Collections(self.page.collection.path.parents[1])
+
+    def assign(self, person: int) -> votes.HeldClip | None:
+        return self.queue.assign(self.page.index, account(person))
+
+    def cast(self, person: int, held: votes.HeldClip, verdict: str) -> None:
+        votes.cast_vote(self.page.index, account(person), held.clip, ItemVerdict(verdict))
 
     def vote(self, person: int, verdict: str) -> None:
-        clip = self.assign(person)
-        assert clip is not None
-        votes.cast_vote(self.page, listener(person), clip.ticket, ItemVerdict(verdict))
+        self.cast(person, self.assign(person), verdict)
 
-    def state(self, ledger: ReviewLedger) -> tuple[str, str]:
+    def state(self, side: Delivered) -> tuple[str, str]:
         """Return the state of the doubted clip and the reason."""
-        [item] = Review(self.delivery, ledger).items(1)
+        [item] = side.review.items(1)
         return item.state, item.reason
 
     async def connect(self) -> Callable[..., Any]:
         """Start the page's side of the exchange. Return a function that makes a member's node, which finds `peer`."""
         admission = Mock(entry_of=MEMBERS.get)
         page = Mock(node=Mock(admission=admission, subnet=lambda _: "subnet"), exchange=AsyncMock())
-        await exchange.serve_votes(page, self.history, self.page)
+        await exchange.serve_reviews(page, self.history, self.collections)
         respond = page.node.handle.call_args.args[1]
 
         def node_of(member: str, peer: str = "page") -> Any:
@@ -81,10 +86,6 @@ class Campaign:
         return node_of
 
 
-def listener(person: int) -> votes.ClipListener:
-    return votes.ClipListener(1, account(person))
-
-
 @pytest.fixture(scope="module")
 def clips(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return write_recordings(tmp_path_factory.mktemp("listening") / "clips")
@@ -95,41 +96,48 @@ def campaign(tmp_path: Path, clips: Path) -> Campaign:
     history = FakeHistory()
     history.emit(JobOpened, job_id=1, sponsor="0xMe")
     history.emit(JobOpened, job_id=2, sponsor="0xOther")
-    page, sponsor = ReviewLedger(tmp_path / "page"), ReviewLedger(tmp_path / "sponsor")
-    delivery = deliver(page, clips, ".", "...x", history=history, is_open=True)
-    deliver(sponsor, clips, ".", "...x", is_open=True)
-    page.write("UPDATE items SET doubt = CASE submission WHEN ? THEN 0.9 ELSE 0 END", [(FIRST,)])
-    return Campaign(history, delivery, page, sponsor)
+    page = deliver(tmp_path / "page", clips, ".", "...x", history=history, is_open=True, is_bought=False)
+    measure(page, 1, 0, clipped=0.06)
+    sponsor = deliver(tmp_path / "sponsor", clips, ".", "...x", is_open=True)
+    return Campaign(history, page, sponsor, votes.ListeningQueue())
 
 
-def heard_by(campaign: Campaign, who: votes.ClipListener) -> list[tuple[int, int]]:
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    clock = SimpleNamespace(now=1e9, time=lambda: clock.now)
+    for module in (votes, tickets):
+        monkeypatch.setattr(module, "time", clock)
+    return clock
+
+
+def heard_by(campaign: Campaign, person: int) -> list[tuple[int, int]]:
     """Skip through all clips, and return the number of the submission and the index of each."""
-    payloads = dict(map(tuple, campaign.page.read("SELECT payload, submission FROM submissions")))
     heard = []
-    while clip := votes.assign_clip(campaign.page, who):
-        heard.append((payloads[clip.payload] % 2**32, clip.item))
-        votes.cast_vote(campaign.page, who, clip.ticket, ItemVerdict.SKIP)
+    while held := campaign.assign(person):
+        heard += [(upload.number, place) for upload, place in campaign.page.collection.state.items_with(held.clip)]
+        campaign.cast(person, held, "skip")
     return heard
 
 
 def test_doubted_clips_come_first_and_nobody_hears_their_own_or_one_twice(campaign: Campaign) -> None:
-    first, *rest = heard_by(campaign, listener(3))
+    first, *rest = heard_by(campaign, 3)
     assert first == (1, 0) and sorted(rest) == [(2, 0), (2, 1), (2, 2)]
-    assert heard_by(campaign, listener(1)) == rest
-    assert heard_by(campaign, listener(2)) == [(1, 0)]
+    assert heard_by(campaign, 1) == rest
+    assert heard_by(campaign, 2) == [(1, 0)]
 
 
 def test_a_random_share_is_heard_even_while_doubts_remain(tmp_path: Path, clips: Path, campaign: Campaign) -> None:
-    campaign.page = ReviewLedger(tmp_path / "larger")
-    deliver(campaign.page, clips, "." * 8, ".", is_open=True)
-    campaign.page.write("UPDATE items SET doubt = (submission = ?1), lot = (submission = ?1)", [(FIRST,)])
-    assert heard_by(campaign, listener(3)).index((2, 0)) == votes.RANDOM_EVERY - 1
+    campaign.page = deliver(tmp_path / "larger", clips, "." * 12, is_open=True)
+    by_lot = [place for _, place in heard_by(campaign, 4)]
+    for place in by_lot[1:]:
+        measure(campaign.page, 1, place, clipped=0.06)
+    assert heard_by(campaign, 3).index((1, by_lot[0])) == votes.RANDOM_EVERY - 1
 
 
 def test_a_withdrawn_clip_is_played_to_nobody(campaign: Campaign) -> None:
     campaign.history.emit(Revoked, job_id=1, submission_id=SECOND)
-    intake.add_submissions(campaign.page, campaign.history, 1)
-    assert heard_by(campaign, listener(3)) == [(1, 0)]
+    intake.take_submissions(campaign.page.collection, campaign.history)
+    assert heard_by(campaign, 3) == [(1, 0)]
 
 
 @pytest.mark.parametrize(
@@ -145,45 +153,42 @@ def test_two_agreeing_votes_decide(campaign: Campaign, verdicts: str, state: tup
     for person, verdict in enumerate(verdicts.split(), 3):
         campaign.vote(person, verdict)
     assert campaign.state(campaign.page) == state
-    assert Review(campaign.delivery, campaign.page).items(1)[0].check.result == result
-    assert ((1, 0) in heard_by(campaign, listener(9))) == (state[0] == "kept" and result == "unchecked")
+    assert campaign.page.review.items(1)[0].check.result == result
+    assert ((1, 0) in heard_by(campaign, 9)) == (state[0] == "kept" and result == "unchecked")
 
 
-def test_a_ticket_serves_its_listener_once(campaign: Campaign) -> None:
-    clip = campaign.assign(3)
-    assert clip is not None
-    for person, ticket in [(4, clip.ticket), (3, "")]:
+def test_a_listener_votes_once_and_a_speaker_never(campaign: Campaign) -> None:
+    held = campaign.assign(3)
+    campaign.cast(3, held, "other")
+    for person in (3, 1):
         with pytest.raises(HydraError, match="not waiting for your answer"):
-            votes.cast_vote(campaign.page, listener(person), ticket, ItemVerdict.OTHER)
-    votes.cast_vote(campaign.page, listener(3), clip.ticket, ItemVerdict.OTHER)
-    with pytest.raises(HydraError, match="not waiting for your answer"):
-        votes.cast_vote(campaign.page, listener(3), clip.ticket, ItemVerdict.OTHER)
+            campaign.cast(person, held, "other")
     assert campaign.state(campaign.page) == ("kept", "")
 
 
-def test_asking_again_gives_no_other_clip_and_prolongs_no_reservation(campaign: Campaign) -> None:
+def test_asking_again_gives_no_other_clip_and_prolongs_no_reservation(campaign: Campaign, clock) -> None:
     clip = campaign.assign(3)
-    campaign.page.write("UPDATE votes SET assigned_at = 0", [()])
-    assert campaign.assign(3) == clip and not campaign.page.read("SELECT 1 FROM votes WHERE assigned_at")
+    clock.now += votes.RESERVED_SECONDS
+    assert campaign.assign(3) == clip
     campaign.vote(4, "keep")
     campaign.vote(5, "keep")
     assert campaign.assign(3) == clip
     campaign.history.emit(Revoked, job_id=1, submission_id=FIRST)
-    intake.add_submissions(campaign.page, campaign.history, 1)
-    assert len(heard_by(campaign, listener(3))) == 3
+    intake.take_submissions(campaign.page.collection, campaign.history)
+    assert len(heard_by(campaign, 3)) == 3
 
 
 @pytest.mark.parametrize(("limit", "verdict"), [("MAX_DAILY_SKIPS", "skip"), ("MAX_DAILY_CLIPS", "other")])
 def test_a_script_cannot_go_through_all_clips(
-    campaign: Campaign, monkeypatch: pytest.MonkeyPatch, limit: str, verdict: str
+    campaign: Campaign, monkeypatch: pytest.MonkeyPatch, limit: str, verdict: str, clock
 ) -> None:
-    monkeypatch.setattr(votes, limit, 2, raising=False)
+    monkeypatch.setattr(votes, limit, 2)
     campaign.vote(3, verdict)
     campaign.vote(3, verdict)
     with pytest.raises(HydraError, match="tomorrow"):
         campaign.assign(3)
     assert campaign.assign(4)
-    campaign.page.write("UPDATE votes SET assigned_at = assigned_at - 86400", [()])
+    clock.now += 86_400
     assert campaign.assign(3)
 
 
@@ -191,29 +196,29 @@ def test_silent_listeners_hold_a_clip_briefly_and_cannot_overturn_it(
     campaign: Campaign, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     held = {person: campaign.assign(person) for person in (3, 4)}
-    assert (1, 0) not in heard_by(campaign, listener(5))
+    assert (1, 0) not in heard_by(campaign, 5)
     monkeypatch.setattr(votes, "RESERVED_SECONDS", -1)
     campaign.vote(6, "keep")
     campaign.vote(7, "keep")
     for person, clip in held.items():
         assert clip is not None
-        votes.cast_vote(campaign.page, listener(person), clip.ticket, ItemVerdict.OTHER)
+        campaign.cast(person, clip, "other")
     assert campaign.state(campaign.page) == ("kept", "")
 
 
 async def test_votes_reach_the_sponsor_who_can_overrule_them(campaign: Campaign, tmp_path: Path) -> None:
     node = (await campaign.connect())("sponsor")
-    review = Review(campaign.delivery, campaign.sponsor)
+    review = campaign.sponsor.review
 
     async def states() -> tuple[str, str]:
-        assert await exchange.exchange_votes(node, campaign.sponsor, 1)
+        assert await exchange.exchange_reviews(node, campaign.sponsor.collection, 1)
         assert campaign.state(campaign.page)[0] == campaign.state(campaign.sponsor)[0]
         return campaign.state(campaign.page)
 
     campaign.vote(2, "wrong_words")
     campaign.vote(3, "wrong_words")
     assert await states() == ("dropped", "wrong words")
-    assert select(campaign.delivery, campaign.sponsor)[1] == {"dropped by listeners": 1}
+    assert select(campaign.sponsor.index)[1] == {"dropped by listeners": 1}
     people = [(each.submitted, each.kept, each.kept_seconds, each.votes) for each in review.people()]
     assert people == [(1, 0, 0, 0), (4, 3, 3, 1), (0, 0, 0, 1)]
     review.write_sheet(tmp_path / "people.csv")
@@ -226,52 +231,84 @@ async def test_votes_reach_the_sponsor_who_can_overrule_them(campaign: Campaign,
 
     review.correct(1, 0, "What was said.")
     assert await states() == ("kept", "")
-    assert select(campaign.delivery, campaign.sponsor)[0].entries[0].checks[0].votes_against == 2
+    assert select(campaign.sponsor.index)[0].entries[0].checks[0].votes_against == 2
     review.correct(1, 0, "Sentence number 0.")
     assert await states() == ("dropped", "wrong words")
     review.drop(1, reason="cut_off")
     assert await states() == ("dropped", "cut off")
     review.restore(1)
-    votes.discard_votes(campaign.page, account(3))
+    parts.ignore_authors(campaign.page.collection, [account(3)])
     assert await states() == ("kept", "")
 
 
-async def test_a_members_drops_reach_the_hosts_collection(campaign: Campaign, tmp_path: Path) -> None:
-    collection = create(tmp_path / "host")
-    collection.receive([b""], account(1), "cid", bytes([1]))
-    campaign.page = ReviewLedger(campaign.page.path, Collections(tmp_path / "host"))
-    Review(campaign.delivery, campaign.sponsor).drop(1, reason="cut_off")
-    assert await exchange.exchange_votes((await campaign.connect())("sponsor"), campaign.sponsor, 1)
-    assert [each.verdict for each in collection.uploads()[0].decided.items] == ["cut_off"]
+async def test_a_members_decisions_reach_the_hosts_collection(campaign: Campaign) -> None:
+    node = (await campaign.connect())("sponsor")
+    for person in (2, 3):
+        campaign.vote(person, "wrong_words")
+    campaign.sponsor.review.correct(1, 0, "What was said.")
+    campaign.sponsor.review.drop(2, [1], reason="cut_off")
+    assert await exchange.exchange_reviews(node, campaign.sponsor.collection, 1)
+    first, second = select(campaign.page.index)[0].entries
+    assert first.checks[0].corrections == (Correction("transcription", "Sentence number 0.", "What was said."),)
+    assert (first.checks[0].result, second.accepted) == ("corrected", (0, 2))
+
+
+async def test_a_listeners_text_reaches_the_sponsor_until_the_listener_is_removed(campaign: Campaign) -> None:
+    node, hosted = (await campaign.connect())("sponsor"), campaign.page.collection
+
+    async def text() -> tuple[str, str]:
+        assert await exchange.exchange_reviews(node, campaign.sponsor.collection, 1)
+        [item] = campaign.sponsor.review.items(1)
+        return item.row["transcription"], item.check.result
+
+    parts.write_texts(hosted, campaign.assign(3).clip, {account(3): "What was said."})
+    assert await text() == ("What was said.", "corrected_by_listener")
+    parts.ignore_authors(hosted, [account(3)])
+    assert await text() == ("Sentence number 0.", "unchecked")
+
+
+@pytest.mark.parametrize(
+    "decision",
+    [
+        Decision(1, "other"),
+        Decision(0, "<b>"),
+        Decision(0, corrections=(Correction("audio", "", "x"),)),
+        Decision(0, corrections=(Correction("transcription", "", "x" * 100_000),)),
+    ],
+)
+async def test_the_page_records_no_decision_that_does_not_fit(campaign: Campaign, decision: Decision) -> None:
+    campaign.sponsor.collection.record(lambda _: [Decided(upload=1, items=(decision,))])
+    assert not await exchange.exchange_reviews((await campaign.connect())("sponsor"), campaign.sponsor.collection, 1)
+    assert campaign.page.collection.uploads()[0].decided is None
 
 
 async def test_votes_wait_for_a_sponsor_that_lags_behind(campaign: Campaign, tmp_path: Path) -> None:
     node = (await campaign.connect())("sponsor")
     campaign.vote(2, "keep")
-    lagging = ReviewLedger(tmp_path / "lagging")
-    lagging.add_delivery(campaign.delivery)
-    await exchange.exchange_votes(node, lagging, 1)
-    intake.add_submissions(lagging, campaign.history, 1)
-    await exchange.exchange_votes(node, lagging, 1)
-    assert len(lagging.read("SELECT 1 FROM items WHERE votes_for")) == 1
+    lagging = Collections(tmp_path / "lagging").create(campaign.sponsor.collection.terms)
+    await exchange.exchange_reviews(node, lagging, 1)
+    intake.take_submissions(lagging, campaign.history)
+    await exchange.exchange_reviews(node, lagging, 1)
+    assert [len(each.voted.votes) for each in lagging.uploads() if each.voted] == [1]
 
 
 async def test_another_member_can_be_neither_the_sponsor_nor_the_page(campaign: Campaign) -> None:
     node_of = await campaign.connect()
-    Review(campaign.delivery, campaign.sponsor).drop(2)
+    campaign.sponsor.review.drop(2)
     campaign.vote(3, "other")
     campaign.vote(4, "other")
 
     impostor = node_of("other sponsor")
-    assert not await exchange.exchange_votes(impostor, campaign.sponsor, 1)
-    foreign = msgspec.msgpack.encode([("other", SECOND, 0)])
-    await impostor.node.request("page", exchange.PROTOCOL, msgspec.msgpack.encode((2, 0)), foreign)
+    assert not await exchange.exchange_reviews(impostor, campaign.sponsor.collection, 1)
+    campaign.collections.create(replace(campaign.page.collection.terms, campaign=2))
+    foreign = msgspec.msgpack.encode({SECOND: Decided(upload=2, drop_all="other")})
+    await impostor.node.request("page", exchange.PROTOCOL, msgspec.msgpack.encode((2, ("", 0))), foreign)
 
     deceived = node_of("sponsor", peer="other sponsor")
-    assert not await exchange.exchange_votes(deceived, campaign.sponsor, 1)
+    assert not await exchange.exchange_reviews(deceived, campaign.sponsor.collection, 1)
     assert not any(call.args[3] for call in deceived.node.request.await_args_list)
     assert campaign.state(campaign.sponsor) == ("kept", "")
-    assert Review(campaign.delivery, campaign.page).submission(2).dropped == 0
+    assert campaign.page.review.submission(2).dropped == 0
 
 
 @dataclass
@@ -290,17 +327,20 @@ class Page:
 
 @pytest.fixture
 def page(campaign: Campaign, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Page]:
-    monkeypatch.setattr(listening, "job_state", lambda *_: SimpleNamespace(ended_at=0))
-    monkeypatch.setattr(listening, "time", SimpleNamespace(time=lambda: math.inf))  # every clip has had time to play
-    host = Mock(ipfs=Mock(cat=lambda cid, *_, **__: items.pack(campaign.delivery.read(str(cid)))))
+    monkeypatch.setattr(rounds, "running_campaigns", lambda *_: [1])
+    monkeypatch.setattr(tickets, "time", SimpleNamespace(time=lambda: time.time() + 2))  # every clip has been played
     with PeopleStore.opened(tmp_path / "people.sqlite") as book:
-        yield Page(campaign, listening.ListeningApi(host, Mock(history=campaign.history), campaign.page, book), book)
+        yield Page(campaign, listening.ListeningApi(campaign.history, campaign.collections, book), book)
 
 
 def test_only_the_confirmed_hear_a_clip_and_learn_no_name(page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
     confirmed, newcomer = page.join("Ada"), page.join("Ada again", PersonState.UNCONFIRMED)
     clip = page.ask(confirmed, "listen")
-    assert clip.keys() == {"ticket", "cells"} and "Sentence number 0." in str(clip) and "coast" not in str(clip)
+    assert (
+        clip.keys() == {"ticket", "cells", "text", "letters"}
+        and "Sentence number 0." in str(clip)
+        and "coast" not in str(clip)
+    )
     assert page.ask(confirmed, "status") == {"may_listen": True}
     assert page.ask(newcomer, "status") == {"may_listen": False}
     with pytest.raises(HydraError, match="confirmed"):
@@ -309,23 +349,22 @@ def test_only_the_confirmed_hear_a_clip_and_learn_no_name(page: Page, monkeypatc
         page.ask(confirmed, "listen", campaign=2)
     with pytest.raises(HydraError, match="not waiting for your answer"):
         page.ask(page.join("Bo"), "vote", ticket=clip["ticket"], verdict="other")
-    monkeypatch.setattr(listening, "job_state", lambda *_: SimpleNamespace(ended_at=1))
+    monkeypatch.setattr(rounds, "running_campaigns", lambda *_: [])
     with pytest.raises(HydraError, match="until the campaign ends"):
         page.ask(confirmed, "listen")
 
 
-def test_a_vote_counts_only_once_the_clip_has_had_time_to_play(page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_vote_counts_only_once_the_clip_has_had_time_to_play(page: Page, clock) -> None:
     ada, bo = page.join("Ada"), page.join("Bo")
-    tickets = [page.ask(each, "listen")["ticket"] for each in (ada, bo)]
-    page.campaign.page.write("UPDATE votes SET assigned_at = 100", [()])
-    monkeypatch.setattr(listening, "time", SimpleNamespace(time=lambda: 100.8))  # the clip lasts a second
+    issued = [page.ask(each, "listen")["ticket"] for each in (ada, bo)]
+    clock.now += 0.8  # the clip lasts a second
     for verdict in ("keep", "other"):
         with pytest.raises(HydraError, match="First play"):
-            page.ask(ada, "vote", ticket=tickets[0], verdict=verdict)
-    page.ask(bo, "vote", ticket=tickets[1], verdict="skip")
-    monkeypatch.setattr(listening, "time", SimpleNamespace(time=lambda: 101))
-    page.ask(ada, "vote", ticket=tickets[0], verdict="keep")
-    assert sorted(row["verdict"] for row in page.campaign.page.read("SELECT verdict FROM votes")) == ["keep", "skip"]
+            page.ask(ada, "vote", ticket=issued[0], verdict=verdict)
+    page.ask(bo, "vote", ticket=issued[1], verdict="skip")
+    clock.now += 0.2
+    page.ask(ada, "vote", ticket=issued[0], verdict="keep")
+    assert sorted(each.verdict for each in page.campaign.page.collection.uploads()[0].voted.votes) == ["keep", "skip"]
 
 
 def test_a_new_link_is_no_second_vote_and_a_removal_discards_the_first(page: Page) -> None:
@@ -336,10 +375,10 @@ def test_a_new_link_is_no_second_vote_and_a_removal_discards_the_first(page: Pag
     assert page.campaign.state(page.campaign.page) == ("kept", "")
 
     page.campaign.vote(3, "other")
-    page.api._discard_removed()
+    keeper.ignore_removed(page.campaign.collections, page.book)
     assert page.campaign.state(page.campaign.page) == ("dropped", "other")
     page.book.set_state([eve], PersonState.REMOVED)
-    page.api._discard_removed()
+    keeper.ignore_removed(page.campaign.collections, page.book)
     assert page.campaign.state(page.campaign.page) == ("kept", "")
 
 

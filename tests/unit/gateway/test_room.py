@@ -2,9 +2,7 @@
 
 import pytest
 
-from hydra_node.collection.review import indexing
-from hydra_node.collection.review.delivery import Delivery
-from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.index import final_index
 from hydra_node.collection.review.submissions import Review
 from hydra_node.gateway.people.offers import Offers, count_answers
 from hydra_node.gateway.people.room import largest_share, open_places
@@ -26,21 +24,19 @@ def test_unconfirmed_names_take_no_room_from_confirmed_people_and_little_from_on
 
 
 def test_a_dropped_or_withdrawn_item_frees_its_room_for_others_but_counts_for_its_giver(tmp_path):
-    collection, ledger = create(tmp_path), ReviewLedger(tmp_path / "review.sqlite")
+    collection = create(tmp_path)
     want(collection, 4)
     with PeopleStore.opened(tmp_path / "people.sqlite") as book:
         eve, ada = book.join("Eve", 1, 9), book.join("Ada", 1, 9)
         book.set_state([eve, ada], PersonState.CONFIRMED)
-        offers = Offers(book, ledger)
+        offers = Offers(book, final_index)
         for text in "abcd":
             give(collection, text, eve.account)
         assert offers.room(collection, ada.account) == 0
 
         collection.withdraw([1])
-        indexing.index(ledger, collection, running=())
-        review = Review(Delivery.of(collection, "x", tmp_path), ledger)
+        review = Review(final_index(collection))
         review.drop(review.submissions()[0].number)
-        offers.refresh(collection)
         assert (offers.room(collection, ada.account), offers.room(collection, eve.account)) == (2, 0)
 
 

@@ -15,18 +15,17 @@ import pytest
 from aiohttp import web
 
 from harness.scripted_person import PageRefusedError, ScriptedPerson
-from hydra_node.campaigns import free_speech
+from hydra_node.campaigns import free_speech, rounds
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.collection import files, parts
 from hydra_node.collection.entries import Assessed, Decided, Decision, Drafted, ItemFindings, Round, Terms
 from hydra_node.collection.folder import Collection, Collections
-from hydra_node.collection.review import indexing
-from hydra_node.collection.review.delivery import Delivery
-from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.index import index_of
+from hydra_node.collection.review import votes
 from hydra_node.collection.texts import ORGANIZER, TextState
 from hydra_node.datasets import audio, items
 from hydra_node.errors import HydraError
-from hydra_node.gateway.people import dictation, listening, writing
+from hydra_node.gateway.people import dictation, keeper, listening, tickets, writing
 from hydra_node.gateway.people.access import AccessApi, GroupCode, HostedPeople
 from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.gateway.server import Gateway
@@ -34,6 +33,7 @@ from hydra_node.ipfs.ipld import unixfs
 from hydra_node.p2p import tasks
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from tests.support.collections import add_archive, create, give, holds, offer
+from tests.support.events import FakeHistory
 from tests.support.recordings import speak, tone
 from tests.support.systems import not_on_windows
 
@@ -51,7 +51,7 @@ while header := sys.stdin.buffer.read(4):
 class Page:
     collections: Collections
     collection: Collection
-    ledger: ReviewLedger
+    ended: set[int]
     book: PeopleStore
     api: writing.WritingApi
     people: dict[str, ScriptedPerson]
@@ -80,14 +80,15 @@ async def status_of(request):
 @pytest.fixture
 async def page(tmp_path, monkeypatch):
     collections, collection = Collections(tmp_path), create(tmp_path, prompted=("text",))
-    ledger, shared = ReviewLedger(tmp_path / "reviews.sqlite", collections), []
+    ended, shared = set[int](), []
     clock: SimpleNamespace = SimpleNamespace(ahead=0, time=lambda: time.time() + clock.ahead)
-    monkeypatch.setattr(writing, "time", clock)
+    for module in (writing, tickets):
+        monkeypatch.setattr(module, "time", clock)
     monkeypatch.setattr(dictation, "_WORKER", ("-c", MODEL))
     async with contextlib.AsyncExitStack() as stack:
         book = stack.enter_context(PeopleStore.opened(tmp_path / "people.sqlite"))
         access = AccessApi(HostedPeople(book, {"code": GroupCode(1, 9)}.get, Wallet.create(), collections))
-        api = writing.WritingApi(collections, ledger, book)
+        api = writing.WritingApi(collections, lambda each: index_of(each, frozenset(ended)), book)
         dictating = dictation.DictationApi(book, lambda: next(iter(shared), None))
         stack.push_async_callback(dictating._stop)
         gateway = Gateway([*api.routes(), *dictating.routes()], access=access)
@@ -96,7 +97,7 @@ async def page(tmp_path, monkeypatch):
         book.set_state(joined[:3], PersonState.CONFIRMED)
         people = {each.name: await stack.enter_async_context(ScriptedPerson.opening(each.link(url))) for each in joined}
         people["Stranger"] = ScriptedPerson(people["Ada"].http, url)
-        yield Page(collections, collection, ledger, book, api, people, clock, shared)
+        yield Page(collections, collection, ended, book, api, people, clock, shared)
 
 
 async def test_writers_see_the_instructions_unless_those_are_for_speakers(page):
@@ -146,7 +147,7 @@ async def test_only_the_confirmed_write_and_only_what_they_were_given_and_have_p
     assert [each.text for found in page.collection.state.texts.entries.values() for each in found] == ["heard"]
 
     page.book.set_state([page.book.named("Ada")], PersonState.REMOVED)
-    page.api.ignore_removed()
+    keeper.ignore_removed(page.collections, page.book)
     assert await status_of(page.ask("Ada", "next")) == 403 and await page.answer("Bola", "b") == given
 
 
@@ -177,7 +178,7 @@ async def test_a_part_that_was_skipped_must_still_be_played(page):
 
 
 async def test_nobody_can_skip_through_an_archive(page, monkeypatch):
-    monkeypatch.setattr(writing, "MAX_DAILY_SKIPS", 2)
+    monkeypatch.setattr(votes, "MAX_DAILY_SKIPS", 2)
     clips = add_archive(page.collection, 4)
     (page.collection.path / clips[0]).unlink()
     assert [await page.answer("Ada", None) for _ in range(2)] == clips[1:3]
@@ -195,11 +196,10 @@ async def test_an_answer_is_heard_only_by_others_while_it_is_checked_kept_and_no
         payload = str(unixfs.cid_of(items.pack(found)))
         uploads.append(answers.receive(found, page.book.named("Ada").account, payload, secrets.token_bytes(32)))
     kept, dropped, withdrawn = uploads
-    indexing.index(page.ledger, answers, running=[2])
     assert await page.ask("Bola", "next", 2) == {}
 
     answers.record(lambda _: [Decided(upload=dropped.number, items=(Decision(0, "other"),))])
-    indexing.index(page.ledger, answers, running=[])
+    page.ended.add(2)
     assert await page.ask("Ada", "next", 2) == {}
     assert await page.answer("Bola", "because", 2) == kept.rows[0]["audio"]
     part = await page.ask("Bola", "next", 2)
@@ -214,14 +214,12 @@ async def test_an_answer_is_heard_only_by_others_while_it_is_checked_kept_and_no
 @pytest.fixture
 def listened(page, monkeypatch):
     """Return the clip of the sentence "read", and a function that asks the page for a listener."""
-    monkeypatch.setattr(listening, "job_state", lambda *_: SimpleNamespace(ended_at=0))
-    monkeypatch.setattr(listening, "time", SimpleNamespace(time=lambda: time.time() + 1))  # the clip has been played
+    monkeypatch.setattr(rounds, "running_campaigns", lambda *_: [1])
+    page.clock.ahead = 1  # the clip has been played
     upload, _ = give(page.collection, "read", page.book.named("Chidi").account)
     finding = ItemFindings(advice="", clip='{"seconds": 1}')
     page.collection.record(lambda _: [Assessed(upload=upload.number, items=(finding,), is_checked=True)])
-    page.ledger.add_delivery(Delivery.of(page.collection, "x", page.collection.path))
-    indexing.index(page.ledger, page.collection, running=[])
-    api = listening.ListeningApi(Mock(), Mock(history=Mock(find=lambda *_, **__: [])), page.ledger, page.book)
+    api = listening.ListeningApi(FakeHistory(), page.collections, page.book)
 
     def ask(name, action, **fields):
         request = msgspec.convert({"action": action, "campaign": 1} | fields, listening._Request)
@@ -239,7 +237,12 @@ async def test_a_listener_corrects_a_sentence_and_the_next_one_sees_that(page, l
     for name, shown, text in [("Ada", "read", first), ("Bola", first, second)]:
         clip = ask(name, "listen")
         assert clip["text"] == clip["cells"][1]["text"] == shown
-        for ticket, refused in [(clip["ticket"], " "), (clip["ticket"], "x" * 100), ("forged", "forged")]:
+        for ticket, refused in [
+            (clip["ticket"], " "),
+            (clip["ticket"], "xxx"),
+            (clip["ticket"], "x" * 100),
+            ("forged", "forged"),
+        ]:
             with pytest.raises(HydraError):
                 ask(name, "vote", ticket=ticket, verdict="keep", text=refused)
         ask(name, "vote", ticket=clip["ticket"], verdict="keep", text=text)
@@ -254,7 +257,7 @@ async def test_a_listener_mends_a_correction_whose_answer_was_lost(page, listene
     with pytest.raises(HydraError, match="not waiting"):
         ask("Ada", "vote", ticket=ticket, verdict="keep", text="once more")
     assert page.collection.state.texts.of(sound).text == f"red {writing.MAX_VERSIONS - 1}"
-    assert [each["verdict"] for each in page.ledger.read("SELECT verdict FROM votes")] == ["keep"]
+    assert [each.verdict for each in page.collection.uploads()[0].voted.votes] == ["keep"]
 
 
 async def test_a_vote_against_a_false_correction_disputes_it_and_does_not_drop_the_clip(page, listened):
@@ -262,7 +265,7 @@ async def test_a_vote_against_a_false_correction_disputes_it_and_does_not_drop_t
     ask("Ada", "vote", ticket=ask("Ada", "listen")["ticket"], verdict="keep", text="junk")
     ask("Bola", "vote", ticket=ask("Bola", "listen")["ticket"], verdict="wrong_words")
     assert page.collection.state.texts.of(sound).state is TextState.DISPUTED
-    assert {each["verdict"] for each in page.ledger.read("SELECT verdict FROM votes")} == {"keep", "skip"}
+    assert {each.verdict for each in page.collection.uploads()[0].voted.votes} == {"keep", "skip"}
 
 
 async def test_the_consent_can_be_heard_with_the_code_before_joining(page):

@@ -103,7 +103,7 @@ def review(
     Example: hydra-node campaign review 1 --sheet people.csv
     """
     from hydra_node.collection.review.display import escape_invisible
-    from hydra_node.collection.review.ledger import ItemState
+    from hydra_node.collection.status import ItemState
 
     opened = client.campaign(number).review()
     if sheet:

@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.collection.review.ledger import ItemState
 from hydra_node.collection.review.submissions import ReviewedItem
+from hydra_node.collection.status import ItemState
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.campaign_manifest import CheckResult
 from hydra_node.datasets.columns import Row
@@ -56,7 +56,7 @@ def remarks(item: ReviewedItem) -> list[str]:
         check.fault.replace("_", " "): check.fault not in ("", ClipFault.NONE),
         f"anomaly {item.anomaly}": check.doubt is None and item.anomaly is not None,
         f"votes: {check.votes_for} for, {check.votes_against} against": check.votes_for + check.votes_against > 0,
-        check.result.value: check.result is not CheckResult.UNCHECKED,
+        check.result.replace("_", " "): check.result is not CheckResult.UNCHECKED,
     }
     return [escape_invisible(remark) for remark in applies if applies[remark]]
 

@@ -1,19 +1,19 @@
-"""Compare a campaign's stored submissions, and note in its review which of them contradict the others.
+"""Compare a collection's submissions, and note which of them contradict the others.
 
-The notes are a cache. They are computed anew once an item has arrived, left or been corrected, and change no pay.
+The notes are a cache. They are computed anew once an item has arrived, left or been corrected, and change no pay. They
+repeat nothing that a contributor has written, so a withdrawal need not erase them.
 """
 
 import hashlib
-import sqlite3
-from collections.abc import Sequence
-from itertools import groupby
-from operator import itemgetter
+import logging
+from functools import lru_cache
+from pathlib import Path
 
 import msgspec
 
-from hydra_node.collection.review.delivery import Delivery, submission_id_of, submission_number
-from hydra_node.collection.review.ledger import ReviewLedger
-from hydra_node.collection.review.submissions import row_check
+from hydra_node.collection.folder import Collection
+from hydra_node.collection.index import IndexedUpload, ItemIndex
+from hydra_node.collection.state import Upload, submission_number
 from hydra_node.datasets.campaign_manifest import apply_corrections, load_reference
 from hydra_node.datasets.items import Item
 from hydra_node.events import Busy, Listener
@@ -21,27 +21,58 @@ from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.scoring_models.catalog import ScoringModels, require_trusted
-from hydra_node.system import extras
+from hydra_node.system import extras, filesystem
 
-_ACCEPTED = """SELECT * FROM reviewed WHERE campaign = ? AND is_stored AND NOT is_withdrawn AND state != 'rejected'
-    ORDER BY submission, item"""
+_FILE = "comparisons.json"
+
+_log = logging.getLogger(__name__)
 
 
-def mark_contradictions(
-    ipfs: Blocks, policy: CampaignPolicy, delivery: Delivery, ledger: ReviewLedger, report: Listener
-) -> None:
-    """Compare the labels or answers of all accepted items, unless the `ledger` has the result already. Blocking.
+class SubmissionMarks(msgspec.Struct, frozen=True):
+    """How one submission compares with the others. See `ReviewedSubmission`; `notes` are by the item's index."""
+
+    contradicts: str | None = None
+    description: str = ""
+    notes: dict[int, str] = {}
+
+
+class Comparisons(msgspec.Struct, frozen=True):
+    """The `marks` of a collection's uploads by their first commitments, and a `digest` of all that was compared."""
+
+    digest: str = ""
+    marks: dict[str, SubmissionMarks] = {}
+
+    def of(self, upload: Upload) -> SubmissionMarks:
+        """Return the marks of an upload, which are empty if it has not been compared."""
+        return self.marks.get(_key(upload)) or SubmissionMarks()
+
+
+def load_comparisons(collection: Collection) -> Comparisons:
+    """Return the latest results of `mark_contradictions` for a collection, if there are any."""
+    try:
+        return _read(collection.path / _FILE, (collection.path / _FILE).stat().st_mtime_ns)
+    except FileNotFoundError:
+        return Comparisons()
+
+
+def mark_contradictions(ipfs: Blocks, policy: CampaignPolicy, index: ItemIndex, report: Listener) -> None:
+    """Compare the labels or answers of all accepted items, unless that has been done already. Blocking.
 
     Raises:
         HydraError: The campaign's reference or encoder is unavailable, or a library is not installed.
     """
-    if delivery.has_recordings or not (policy.view.classes > 1 or delivery.prompted):
+    collection, terms = index.collection, index.collection.terms
+    has_recordings = any(column.kind == "audio" for column in terms.contributed_columns)
+    if has_recordings or not (policy.view.classes > 1 or terms.prompted):
         return
-    campaign = delivery.campaign
-    rows = ledger.read(_ACCEPTED, campaign)
-    compared = [(row["submission"], row["item"], row["corrections"]) for row in rows]
+    uploads = {
+        submission_number(each.submission, terms.campaign): each
+        for each in index.listed()
+        if any(item.is_accepted for item in each.items)
+    }
+    compared = [(at, [(item.is_accepted, item.corrections) for item in each.items]) for at, each in uploads.items()]
     digest = hashlib.sha256(msgspec.json.encode(compared)).hexdigest()
-    if not rows or all(row["compared_among"] == digest for row in rows):
+    if not uploads or load_comparisons(collection).digest == digest:
         return
 
     report(Busy("comparing the submissions with each other"))
@@ -50,39 +81,44 @@ def mark_contradictions(
 
         models = _load_encoder(ipfs, policy) if comparing.has_comparable_labels(policy.view) else ScoringModels()
     reference = load_reference(ipfs, policy.columns, Cid.parse(policy.reference)) if policy.reference else ()
-    bought = {}
-    for submission, group in groupby(rows, itemgetter("submission")):
-        accepted = list(group)
-        contents = comparing.Bought(accepted[0]["contributor"], _read_items(delivery, accepted))
-        bought[submission_number(submission, campaign)] = contents
-    results = comparing.compare(policy.view, reference, bought, models, delivery.prompted)
-
-    with ledger.writing() as database:
-        database.execute("UPDATE items SET contradiction = '' WHERE campaign = ?", (campaign,))
-        reset = "UPDATE submissions SET contradicts = NULL, comparison = '', compared_among = ? WHERE campaign = ?"
-        database.execute(reset, (digest, campaign))
-        for number, result in results.items():
-            submission = submission_id_of(number, campaign)
-            update = "UPDATE submissions SET contradicts = ?, comparison = ? WHERE submission = ?"
-            database.execute(update, (result.contradicts, result.describe(), submission))
-            notes = [(note, submission, index) for index, note in result.notes.items()]
-            database.executemany("UPDATE items SET contradiction = ? WHERE submission = ? AND item = ?", notes)
-
-
-def count_undecided(ledger: ReviewLedger, campaign: int) -> int:
-    """Return how many of a campaign's submissions are marked as contradicting, and await the sponsor's decision."""
-    undecided = "contradicts NOT NULL AND NOT is_reviewed AND NOT is_withdrawn"
-    return len(ledger.read(f"SELECT submission FROM submissions WHERE campaign = ? AND {undecided}", campaign))
-
-
-def _read_items(delivery: Delivery, rows: Sequence[sqlite3.Row]) -> dict[int, Item]:
-    """Return the items in some `rows` of one submission by index, as corrected. A damaged one is left out."""
-    contents = delivery.read(rows[0]["payload"])
-    return {
-        row["item"]: apply_corrections(delivery.columns, item, row_check(row).corrections)
-        for row in rows
-        if (item := contents[row["item"]])
+    bought = {
+        number: comparing.Bought(each.upload.received.contributor, _read_items(collection, each))
+        for number, each in uploads.items()
     }
+    marks = {
+        _key(uploads[number].upload): SubmissionMarks(result.contradicts, result.describe(), dict(result.notes))
+        for number, result in comparing.compare(policy.view, reference, bought, models, terms.prompted).items()
+    }
+    filesystem.write_private(collection.path / _FILE, msgspec.json.encode(Comparisons(digest, marks)))
+    _read.cache_clear()  # a clock may be too coarse to tell two versions apart
+
+
+def count_undecided(collection: Collection) -> int:
+    """Return how many of a collection's submissions are marked as contradicting, and await the sponsor's decision."""
+    comparisons = load_comparisons(collection)
+    undecided = (each for each in collection.uploads() if not (each.decided or each.withdrawn))
+    return sum(comparisons.of(each).contradicts is not None for each in undecided) if comparisons.marks else 0
+
+
+def _key(upload: Upload) -> str:
+    return f"{upload.received.contributor} {upload.first_commitment}"
+
+
+@lru_cache(maxsize=4)
+def _read(file: Path, _modified_at: int) -> Comparisons:
+    try:
+        return msgspec.json.decode(filesystem.read_shared(file), type=Comparisons)
+    except (msgspec.DecodeError, RecursionError) as error:
+        _log.warning("%s is damaged, so the next review compares the submissions again: %s", file, error)
+        return Comparisons()
+
+
+def _read_items(collection: Collection, indexed: IndexedUpload) -> dict[int, Item]:
+    """Return the accepted items of an upload by index, as corrected. A damaged one is left out."""
+    places = [place for place, each in enumerate(indexed.items) if each.is_accepted]
+    found = zip(places, collection.read_intact([indexed.upload.rows[each] for each in places]), strict=True)
+    columns = collection.terms.columns
+    return {at: apply_corrections(columns, item, indexed.items[at].corrections) for at, item in found if item}
 
 
 def _load_encoder(ipfs: Blocks, policy: CampaignPolicy) -> ScoringModels:

@@ -1,41 +1,32 @@
-"""Browse a campaign's submissions, decide what its dataset holds, and list the items that those decisions leave."""
+"""`Review`, with which a sponsor browses a campaign's submissions, and decides what its dataset holds."""
 
 import csv
-import hashlib
-import sqlite3
 from collections import Counter
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
-from functools import cached_property, lru_cache
-from itertools import groupby
-from operator import itemgetter
+from functools import lru_cache
 from pathlib import Path
 
-import msgspec
-from msgspec.structs import replace
-
-from hydra_node.collection.review import recording
-from hydra_node.collection.review.delivery import Delivery, submission_id_of, submission_number
-from hydra_node.collection.review.ledger import DROP_REASONS, ItemState, ItemVerdict, ReviewLedger
+from hydra_node.collection.entries import Decided
+from hydra_node.collection.index import IndexedItem, IndexedUpload, ItemIndex, Tally
+from hydra_node.collection.review import decisions
+from hydra_node.collection.review.marking import Comparisons, load_comparisons
+from hydra_node.collection.selection import row_check
+from hydra_node.collection.state import CollectionState, Upload, submission_id_of, submission_number
+from hydra_node.collection.status import DROP_REASONS, ItemState
+from hydra_node.datasets import audio, dates, images
 from hydra_node.datasets import items as item_codec
-from hydra_node.datasets.campaign_manifest import (
-    CheckResult,
-    Correction,
-    Manifest,
-    ManifestEntry,
-    RowCheck,
-    apply_corrections,
-    correctable_columns,
-)
-from hydra_node.datasets.columns import Row
+from hydra_node.datasets.campaign_manifest import Correction, RowCheck, apply_corrections, correctable_columns
+from hydra_node.datasets.columns import Column, Row
+from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.exporting.provenance import pseudonym
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.atomic_files import atomic_create
+from hydra_node.ipfs.blocks import Blocks
+from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
 
 PAGE_ITEMS = 24
-IN_DATASET = (ItemState.KEPT, ItemState.FLAGGED)
-_LISTED = "campaign = ? AND NOT is_withdrawn AND (is_checked OR paid_wei NOT NULL OR needs_no_score)"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -79,10 +70,10 @@ class ReviewedItem:
     Attributes:
         submission: The number of the item's submission.
         index: The item's place in the submission, from 0.
-        state: "kept", "flagged" (for hate speech or threats), "withheld" (for personal data), "dropped" (by the sponsor
-            or by people who have listened to it) or "rejected" (by validators). Only kept and flagged items are in the
-            dataset.
-        reason: Why the item was rejected or dropped, or "unchecked" if validators accepted it without the means to
+        state: "kept", "flagged" (for hate speech or threats), "withheld" (until the sponsor decides, as for personal
+            data), "dropped" (by the sponsor or by people who have listened to it) or "rejected" (by validators). Only
+            kept and flagged items are in the dataset.
+        reason: Why the item was left out, or "unchecked" if validators accepted it without the means to
             judge it.
         flags: What the searches for personal data and harmful text found, such as "hate speech". Rejected items are not
             searched.
@@ -140,10 +131,10 @@ class Review:
     submission or an item that does not exist.
     """
 
-    _delivery: Delivery = field(repr=False)
-    _ledger: ReviewLedger = field(repr=False)
+    _index: ItemIndex = field(repr=False)
     _names: Mapping[str, str] = field(default_factory=dict, repr=False)
     _is_hosted: bool = field(default=False, repr=False)
+    _blocks: Blocks | None = field(default=None, repr=False)  # has the rejected items that a collection does not store
 
     def name_of(self, account: str) -> str:
         """Return the name of the person with this address, or "". Only a hosted network's owner learns names."""
@@ -151,26 +142,22 @@ class Review:
 
     def label_of(self, account: str) -> str:
         """Return a contributor's name if known, else a pseudonym on a hosted network, else the address."""
-        return self.name_of(account) or (pseudonym(self._network, account) if self._is_hosted else account)
+        return self.name_of(account) or (self._pseudonym(account) if self._is_hosted else account)
 
     def totals(self) -> dict[str, int]:
         """Return the number of items in each state and, under the key "submissions", the number of submissions."""
-        campaign = self._delivery.campaign
-        by_state = self._ledger.read(f"SELECT state, count(*) FROM reviewed WHERE {_LISTED} GROUP BY state", campaign)
-        [[submissions]] = self._ledger.read(f"SELECT count(*) FROM submissions WHERE {_LISTED}", campaign)
-        return dict.fromkeys(map(str, ItemState), 0) | dict(map(tuple, by_state)) | {"submissions": submissions}
+        states = self._index.tally(Tally.STATES)
+        return {state.value: states[state] for state in ItemState} | {"submissions": self._index.count_listed()}
 
     def submissions(self, *, start: int = 0, count: int | None = None) -> list[ReviewedSubmission]:
         """Return summaries of the submissions that are not withdrawn: all or at most `count`, skipping `start`."""
         _check_page(start, count or 0)
-        page = f"SELECT submission FROM submissions WHERE {_LISTED} ORDER BY submission LIMIT ? OFFSET ?"
-        query = f"SELECT * FROM reviewed WHERE submission IN ({page}) ORDER BY submission"
-        rows = self._ledger.read(query, self._delivery.campaign, -1 if count is None else count, start)
-        return [_summarize(list(group)) for _, group in groupby(rows, itemgetter("submission"))]
+        comparisons = load_comparisons(self._index.collection)
+        return [self._summarize(each, comparisons) for each in self._index.listed(start, count)]
 
     def submission(self, number: int) -> ReviewedSubmission:
         """Return the summary of one submission, given its number within the campaign, which starts at 1."""
-        return _summarize(self._rows(number))
+        return self._summarize(self._find(number), load_comparisons(self._index.collection))
 
     def items(
         self, submission: int | None = None, *, state: str | None = None, start: int = 0, count: int = PAGE_ITEMS
@@ -184,43 +171,44 @@ class Review:
             raise HydraError(f"there is no state {state!r}", expected=", ".join(ItemState))
         _check_page(start, count)
         if submission is None:
-            query = f"""SELECT * FROM reviewed WHERE {_LISTED} AND state = coalesce(?, state)
-                ORDER BY doubt DESC, anomaly DESC, submission, item LIMIT ? OFFSET ?"""
-            rows = self._ledger.read(query, self._delivery.campaign, state, count, start)
+            found = self._index.suspicious(state, start, count)
         else:
-            rows = [row for row in self._rows(submission) if state in (None, row["state"])][start : start + count]
-        read = lru_cache(1)(self._delivery.read)  # so that one payload at a time is in memory
-        return [self._describe(row, read(row["payload"])[row["item"]] if row["is_stored"] else None) for row in rows]
+            [every] = self._index.items_of([self._find(submission)])
+            found = [each for each in every if each.status.state and state in (None, each.status.state)][start:][:count]
+        comparisons, unstored = load_comparisons(self._index.collection), lru_cache(1)(self._read_payload)
+        return [self._describe(each, comparisons, unstored) for each in found]
 
     def people(self) -> list[ReviewedPerson]:
         """Return how much each person has submitted and how many recordings each has checked.
 
         People are told apart by their invitation or, if they have none, by their account.
         """
-        query = f"""SELECT invitation, max(contributor),
-            sum(submitted), sum(kept), round(total(seconds), 1), sum(votes) FROM (
-            SELECT invitation, contributor, 1 AS submitted, state IN (?, ?) AS kept, 0 AS votes,
-                (state IN (?1, ?2)) * json_extract(clip, '$.seconds') AS seconds FROM reviewed WHERE {_LISTED}
-            UNION ALL SELECT listener, '', 0, 0, 1, 0 FROM votes WHERE campaign = ?3 AND verdict != 'skip'
-        ) GROUP BY coalesce(nullif(invitation, ''), contributor)"""
-        people = []
-        for invitation, account, *totals in self._ledger.read(query, *IN_DATASET, self._delivery.campaign):
-            submitted, kept, seconds, votes = totals
-            contributor_id = pseudonym(self._network, account) if account else ""
-            name = self.name_of(account or invitation)
-            people.append(ReviewedPerson(name, invitation, account, submitted, kept, seconds, votes, contributor_id))
-        return people
+        submitted, kept, length, votes = map(self._index.tally, _OF_PEOPLE)
+        ignored = self._index.collection.state.texts.ignored
+        accounts: dict[str, list[tuple[str, str]]] = {each: [] for each in votes if each not in ignored}
+        for invitation, account in submitted:
+            accounts.setdefault(invitation or account, []).append((invitation, account))
+
+        def describe(key: str) -> ReviewedPerson:
+            invitation, account = max(accounts[key], default=(key, ""))
+            given, items, samples = (
+                sum(each[person] for person in accounts[key]) for each in (submitted, kept, length)
+            )
+            own_votes = 0 if key in ignored else votes[key]
+            name, contributor_id = self.name_of(account or invitation), self._pseudonym(account) if account else ""
+            return ReviewedPerson(name, invitation, account, given, items, _seconds(samples), own_votes, contributor_id)
+
+        return list(map(describe, sorted(accounts)))
 
     def groups(self) -> list[tuple[str, int, float]]:
         """Count the dataset's items so far by class and by other categories, such as the dialect, largest group first.
 
         Returns:
             For each group, its name such as "dialect: coast", its number of items, and the seconds of its recordings.
-            Corrections of labels are not taken into account.
         """
-        query = f"""SELECT value, count(*), round(total(json_extract(clip, '$.seconds')), 1)
-            FROM reviewed, json_each(groups) WHERE state IN (?, ?) AND {_LISTED} GROUP BY value ORDER BY 2 DESC"""
-        return list(map(tuple, self._ledger.read(query, *IN_DATASET, self._delivery.campaign)))
+        counts, length = self._index.tally(Tally.GROUPS), self._index.tally(Tally.GROUP_LENGTH)
+        largest_first = sorted(counts, key=lambda group: (-counts[group], group))
+        return [(group, counts[group], _seconds(length[group])) for group in largest_first]
 
     def write_sheet(self, out: str | Path) -> None:
         """Write a new CSV file that says what each person has submitted and checked. See `people`.
@@ -243,9 +231,9 @@ class Review:
         if reason not in DROP_REASONS:
             raise HydraError(f"there is no reason {reason!r}", expected=", ".join(DROP_REASONS))
         if items is None:
-            self._decide_all(submission, reason)
-        else:
-            self._decide(submission, items, "decision", reason)
+            self._decide(submission, lambda _, upload: decisions.drop_upload(upload, str(reason)))
+        elif places := self._accepted(submission, items):
+            self._decide(submission, lambda _, upload: decisions.drop_items(upload, places, str(reason)))
 
     def restore(self, submission: int, items: Iterable[int] | None = None) -> None:
         """Keep flagged, withheld or dropped `items` of a submission in the dataset, given by index.
@@ -253,11 +241,11 @@ class Review:
         Without `items`, this only undoes a `drop` of the whole submission.
         """
         if items is None:
-            self._decide_all(submission, None)
+            self._decide(submission, lambda _, upload: decisions.drop_upload(upload, None))
         elif self.submission(submission).is_dropped:
             raise HydraError(f"all of submission {submission} is dropped", remedy="restore the submission first")
-        else:
-            self._decide(submission, items, "decision", ItemVerdict.KEEP)
+        elif places := self._accepted(submission, items):
+            self._decide(submission, lambda state, upload: decisions.restore_items(state, upload, places))
 
     def correct(self, submission: int, item: int, value: str, *, column: str | None = None) -> None:
         """Replace a text of an item, such as its transcript, or its class label. The dataset also keeps the original.
@@ -265,8 +253,7 @@ class Review:
         A corrected recording returns to the dataset if listeners have dropped it. The original `value` undoes a
         correction. Without a `column`, the value replaces the label or, if there is none, the item's only text.
         """
-        columns = self._delivery.columns
-        correctable = correctable_columns(columns)
+        correctable = correctable_columns(self._index.collection.terms.columns)
         candidates = [column] if column else [name for name in correctable if correctable[name].role == "label"]
         name, *others = candidates or [*correctable] or [""]
         if others or name not in correctable:
@@ -275,149 +262,134 @@ class Review:
             )
         if not value.strip():
             raise HydraError("the correction is empty", remedy="to leave the item out, drop it")
-        [row] = self._accepted(submission, [item])
-        submitted = self._delivery.read(row["payload"])[item]
-        original = item_codec.parse(columns, submitted)[name] or ""
-        corrections = [each for each in row_check(row).corrections if each.column != name]
-        if value != original:
-            corrections.append(Correction(name, original, value))
-        apply_corrections(columns, submitted, corrections)  # which raises an error if the value does not fit
-        encoded = msgspec.json.encode(sorted(corrections)) if corrections else None
-        self._decide(submission, [item], "corrections", encoded)
+        [place] = self._accepted(submission, [item])
+        check_correction(correctable[name], value)
 
-    @cached_property
-    def _network(self) -> str:
-        """The name from which pseudonyms are made. A collection keeps its first, also once the chain is replaced."""
-        collection = self._delivery.collection
-        return collection.terms.network if collection else self._ledger.network
+        def decide(state: CollectionState, upload: Upload) -> Decided:
+            if not (upload.rows and upload.rows[place]):
+                remedy = f"run: hydra-node campaign review {self._index.collection.number}"
+                raise HydraError(f"this machine does not have the data of submission {submission} yet", remedy=remedy)
+            return decisions.correct_items(state, upload, name, {place: value})
 
-    def _rows(self, number: int) -> list[sqlite3.Row]:
-        """Return the ledger's rows of a submission's items, in order."""
-        campaign = self._delivery.campaign
-        query = f"SELECT * FROM reviewed WHERE {_LISTED} AND submission = ? ORDER BY item"
-        # SQLite would take a NumPy integer for bytes.
-        rows = self._ledger.read(query, campaign, submission_id_of(int(number), campaign)) if 0 < number < 2**32 else []
-        if not rows:
-            remedy = f"see: hydra-node campaign review {campaign}"
-            raise HydraError(f"campaign {campaign} has no submission {number!r}", remedy=remedy)
-        return rows
+        self._decide(submission, decide)
 
-    def _accepted(self, submission: int, items: Iterable[int]) -> list[sqlite3.Row]:
-        accepted = {row["item"]: row for row in self._rows(submission) if row["state"] != ItemState.REJECTED}
+    def _pseudonym(self, account: str) -> str:
+        # A collection keeps the name of its first network, also once the chain is replaced.
+        return pseudonym(self._index.collection.terms.network, account)
+
+    def _find(self, number: int) -> IndexedUpload:
+        collection = self._index.collection
+        campaign = collection.number
+        identifier = submission_id_of(int(number), campaign) if 0 < number < 2**32 else 0
+        upload = collection.state.with_submission(identifier)
+        found = upload and self._index.get(upload.number)
+        if not (found and found.is_listed and identifier in (found.submission, found.upload.own_id(campaign))):
+            raise self._no_such(number)
+        return found
+
+    def _no_such(self, number: int) -> HydraError:
+        campaign = self._index.collection.number
+        remedy = f"see: hydra-node campaign review {campaign}"
+        return HydraError(f"campaign {campaign} has no submission {number!r}", remedy=remedy)
+
+    def _accepted(self, submission: int, items: Iterable[int]) -> list[int]:
+        found = self._find(submission).items
+        accepted = {place: place for place, each in enumerate(found) if each.state not in (None, ItemState.REJECTED)}
         try:
             return [accepted[index] for index in items]
         except KeyError as error:
             what = f"submission {submission} has no accepted item {error}"
             raise HydraError(what, expected="an item that validators have not rejected") from None
 
-    def _decide(self, submission: int, items: Iterable[int], column: str, value: object) -> None:
-        changes = [(value, row["submission"], row["item"]) for row in self._accepted(submission, items)]
-        with self._ledger.writing() as database:
-            database.executemany(f"UPDATE items SET {column} = ? WHERE submission = ? AND item = ?", changes)
-            reviewed = {identifier for _, identifier, _ in changes}  # empty if there are no items
-            database.executemany("UPDATE submissions SET is_reviewed = 1 WHERE submission = ?", zip(reviewed))
-            recording.record_change(self._ledger, database, reviewed, recording.decisions)
+    def _decide(self, submission: int, decide: Callable[[CollectionState, Upload], Decided]) -> None:
+        number = self._find(submission).upload.number
 
-    def _decide_all(self, submission: int, reason: str | None) -> None:
-        identifier = self._rows(submission)[0]["submission"]
-        with self._ledger.writing() as database:
-            update = "UPDATE submissions SET drop_all = ?, is_reviewed = 1 WHERE submission = ?"
-            database.execute(update, (reason, identifier))
-            recording.record_change(self._ledger, database, [identifier], recording.decisions)
+        def entries(state: CollectionState) -> list[Decided]:
+            if state.uploads[number].withdrawn:  # just now
+                raise self._no_such(submission)
+            return [decide(state, state.uploads[number])]
 
-    def _describe(self, row: sqlite3.Row, submitted: item_codec.Item | None) -> ReviewedItem:
-        check = row_check(row)
-        corrected = submitted and apply_corrections(self._delivery.columns, submitted, check.corrections)
-        reason = row["drop_reason"] if row["state"] == ItemState.DROPPED else row["reason"]
-        flags = f"{row['moderation'] or ''},{row['personal_data'] or ''}".split(",")
-        return ReviewedItem(
-            submission=submission_number(row["submission"], row["campaign"]),
-            index=row["item"],
-            state=ItemState(row["state"]),
-            reason=reason.replace("-", " ").replace("_", " "),
-            flags=tuple(filter(None, flags)),
-            contradiction=row["contradiction"],
-            anomaly=row["anomaly"],
-            check=check,
-            row=self._delivery.decode(corrected) if corrected else None,
+        self._index.collection.record(entries)
+
+    def _summarize(self, indexed: IndexedUpload, comparisons: Comparisons) -> ReviewedSubmission:
+        upload = indexed.upload
+        states = Counter(each.state for each in indexed.items)
+        by_validators = (
+            each.advice if each.score_reason is None else each.score_reason for each in upload.findings.items
         )
+        reasons = Counter(filter(None, by_validators))
+        unchecked = reasons.pop("unchecked", 0)
+        explained = ", ".join(f"{count} {reason.replace('-', ' ')}" for reason, count in reasons.most_common())
+        comparison = comparisons.of(upload)
+        return ReviewedSubmission(
+            number=submission_number(indexed.submission, self._index.collection.number),
+            contributor=upload.received.contributor,
+            paid_wei=int(upload.findings.paid_wei or 0),
+            **{state.value: states[state] for state in ItemState},
+            unchecked=unchecked,
+            reasons=upload.findings.rejection or explained,
+            contradicts=comparison.contradicts,
+            comparison=comparison.description,
+            is_dropped=bool(upload.decided and upload.decided.drop_all),
+            was_invited=not upload.submitted or upload.submitted.invitation != "",
+        )
+
+    def _describe(
+        self, item: IndexedItem, comparisons: Comparisons, unstored: Callable[[str], Sequence[item_codec.Item]]
+    ) -> ReviewedItem:
+        collection, upload, found = self._index.collection, item.within.upload, item.status
+        if found.row is not None:
+            [content] = collection.read_intact([upload.rows[item.place]])
+        else:
+            content = next(iter(unstored(upload.received.payload)[item.place : item.place + 1]), b"")
+        assert found.state is not None
+        return ReviewedItem(
+            submission=submission_number(item.within.submission, collection.number),
+            index=item.place,
+            state=found.state,
+            reason=found.reason.replace("-", " ").replace("_", " "),
+            flags=found.flags,
+            contradiction=comparisons.of(upload).notes.get(item.place, ""),
+            anomaly=found.findings.anomaly,
+            check=row_check(item),
+            row=_decode(collection.terms.columns, content, found.corrections) if content else None,
+        )
+
+    def _read_payload(self, payload: str) -> Sequence[item_codec.Item]:
+        if not (payload and self._blocks):
+            return ()
+        try:
+            return item_codec.unpack(self._blocks.cat(Cid.parse(payload), item_codec.MAX_PAYLOAD_BYTES))
+        except ContentNotFoundError:  # another wallet's node has fetched it, or the user has removed it
+            return ()
+
+
+_OF_PEOPLE = (Tally.SUBMITTED, Tally.KEPT, Tally.KEPT_LENGTH, Tally.VOTES)
+
+
+def check_correction(column: Column, value: str) -> None:
+    """Raise InvalidDataError unless a text or the name of a class fits into a column."""
+    item_codec.encode([column], {column.name: value})
+
+
+def _decode(columns: Sequence[Column], item: item_codec.Item, corrections: Sequence[Correction]) -> Row | None:
+    """Return an item's corrected cells, with a class by its name and a photo as PNG bytes, unless it is malformed."""
+    try:
+        row = item_codec.decode(columns, apply_corrections(columns, item, corrections))
+    except InvalidDataError:
+        return None
+    for column in columns:
+        if column.date and row[column.name] is not None:
+            row[column.name] = dates.to_datetime(row[column.name])
+        elif column.kind == "image":
+            row[column.name] = images.encode(row[column.name])
+    return row
+
+
+def _seconds(samples: int) -> float:
+    return round(samples / audio.SAMPLE_RATE, 1)
 
 
 def _check_page(start: int, count: int) -> None:
     if not 0 <= min(start, count) <= max(start, count) < 2**63:
         raise HydraError("start and count must not be negative", expected="less than 2**63")
-
-
-def _summarize(rows: Sequence[sqlite3.Row]) -> ReviewedSubmission:
-    first = rows[0]
-    states = Counter(row["state"] for row in rows)
-    reasons = Counter(row["reason"] for row in rows if row["reason"])
-    unchecked = reasons.pop("unchecked", 0)
-    explained = ", ".join(f"{count} {reason.replace('-', ' ')}" for reason, count in reasons.most_common())
-    return ReviewedSubmission(
-        number=submission_number(first["submission"], first["campaign"]),
-        contributor=first["contributor"],
-        paid_wei=int(first["paid_wei"] or 0),
-        **{state.value: states[state] for state in ItemState},
-        unchecked=unchecked,
-        reasons=first["rejection"] or explained,
-        contradicts=first["contradicts"],
-        comparison=first["comparison"],
-        is_dropped=first["drop_all"] is not None,
-        was_invited=first["invitation"] != "",
-    )
-
-
-def apply_review(
-    ledger: ReviewLedger, campaign: int, submissions: Container[int], empty: Manifest
-) -> tuple[Manifest, Counter[str]]:
-    """List the items that a campaign's review keeps for its dataset, and count those that it leaves out.
-
-    Args:
-        ledger: The database with the campaign's review.
-        campaign: The campaign's ID.
-        submissions: The IDs of the submissions to consider. Others may arrive meanwhile, and are not screened yet.
-        empty: The dataset's manifest, still without any submission.
-
-    Returns:
-        A copy of the manifest with the kept and the flagged items, and the number of omitted items for each reason.
-    """
-    left_out: Counter[str] = Counter()
-    entries = []
-    choice: list[object] = [empty.network, campaign]
-    rows = ledger.read("SELECT * FROM reviewed WHERE campaign = ? ORDER BY submission, item", campaign)
-    for submission, group in groupby(rows, itemgetter("submission")):
-        if submission not in submissions:
-            continue
-        submitted = list(group)
-        for row in submitted:
-            if row["state"] == ItemState.WITHHELD:
-                left_out[f"withheld as {row['personal_data'].partition(',')[0]}"] += 1
-            elif row["state"] == ItemState.DROPPED:
-                left_out["dropped in review" if row["drop_all"] or row["decision"] else "dropped by listeners"] += 1
-        kept = [row for row in submitted if row["state"] in IN_DATASET]
-        if kept:
-            entries.append(_entry(kept, len(submitted)))
-            choice.append([submission, [(row["item"], row["corrections"]) for row in kept]])
-    selection = hashlib.sha256(msgspec.json.encode(choice)).hexdigest()
-    return replace(empty, entries=tuple(entries), selection=selection), left_out
-
-
-def row_check(row: sqlite3.Row) -> RowCheck:
-    """Extract an item's votes, doubt score and corrections from its `row` in the database view `reviewed`."""
-    corrections = msgspec.json.decode(row["corrections"] or "[]", type=tuple[Correction, ...])
-    tally = (row["votes_for"], row["votes_against"])
-    return RowCheck(row["item"], CheckResult(row["result"]), *tally, row["doubt"], row["fault"] or "", corrections)
-
-
-def _entry(kept: Sequence[sqlite3.Row], submitted: int) -> ManifestEntry:
-    return ManifestEntry(
-        submission=kept[0]["submission"],
-        contributor=kept[0]["contributor"],
-        payload=Cid.parse(kept[0]["payload"]),
-        accepted=tuple(row["item"] for row in kept),
-        scores=tuple(row["score"] or 0 for row in kept),
-        flagged=sum(row["state"] == ItemState.FLAGGED for row in kept),
-        submitted=submitted,
-        checks=tuple(check for check in map(row_check, kept) if check != RowCheck(check.item)),
-    )

@@ -1,26 +1,25 @@
 """Assign a campaign's recordings (clips) to the people who check them by listening, and record their votes.
 
-Such a *listener* uses the host's web page, and has at most one clip at a time. The page identifies the clip by a random
-*ticket*, because its submission's ID would reveal on chain who recorded it. A vote must present that ticket, which is
-valid once.
+Such a *listener* uses the host's web page, and has at most one clip at a time. The page names the clip by its file,
+because its submission's ID would reveal on chain who recorded it. Each person votes once on a clip.
 
 Listeners first get the clips that automatic checks suspect of being faulty. The other clips follow in a random order
 that is the same for all listeners. Those that receive enough votes are therefore a random sample, however much or
 little people listen.
 """
 
-import secrets
-import sqlite3
+import threading
 import time
-from collections.abc import Iterable
+from collections import Counter
 from typing import NamedTuple
 
-from hydra_node.collection.review import recording
-from hydra_node.collection.review.ledger import AGREEING_VOTES, UNDECIDED, ItemVerdict, ReviewLedger
+from hydra_node.collection.entries import ClipVote, Voted
+from hydra_node.collection.folder import Collection
+from hydra_node.collection.index import IndexedItem, ItemIndex
+from hydra_node.collection.state import CollectionState, Upload
+from hydra_node.collection.status import AGREEING_VOTES, ItemVerdict, statuses
 from hydra_node.errors import HydraError
 
-DOUBTFUL = 0.5
-"""The doubt, on a scale from 0 to 1, from which a recording is given to listeners before the others."""
 RANDOM_EVERY = 4
 """One in this many of the recordings that a person is given to check is chosen at random, instead of by suspicion.
 
@@ -41,130 +40,109 @@ MAX_DAILY_SKIPS = 200
 
 It is lower than `MAX_DAILY_CLIPS`, because the sponsor sees a person's votes, but would not notice skips.
 """
-PLAYED_SHARE = 0.9
-"""The share of a recording's length that must pass before a person can judge it. It is below 1, since clocks differ."""
-_DAY_SECONDS = 86_400
-_HELD_CLIP = """SELECT ticket, payload, item FROM votes CROSS JOIN submissions USING (campaign, submission)
-WHERE campaign = ? AND listener = ? AND verdict IS NULL AND NOT is_withdrawn"""
-_BY_DOUBT, _BY_LOT = f"AND doubt >= {DOUBTFUL} ORDER BY doubt DESC", "ORDER BY lot"
-_NEXT_CLIP = f"""SELECT submission, item, payload FROM items CROSS JOIN submissions USING (campaign, submission)
-WHERE campaign = :campaign AND {UNDECIDED} AND NOT is_withdrawn
-AND drop_all IS NULL AND corrections IS NULL AND contributor != :account
-AND NOT EXISTS (SELECT 1 FROM votes WHERE (submission, item, listener) = (items.submission, items.item, :account))
-AND {AGREEING_VOTES} > max(votes_for, votes_against) + (SELECT count(*) FROM votes
-    WHERE (submission, item) = (items.submission, items.item) AND verdict IS NULL AND assigned_at > :reserved_since)"""
-_OF_ITEM = "FROM votes WHERE (submission, item) = (items.submission, items.item)"
-_TALLY = f"""UPDATE items SET votes_for = (SELECT count(*) {_OF_ITEM} AND verdict = 'keep'),
-    votes_against = (SELECT count(*) {_OF_ITEM} AND verdict NOT IN ('keep', 'skip')),
-    heard = (SELECT verdict {_OF_ITEM} AND verdict NOT IN ('keep', 'skip') ORDER BY verdict = 'other', verdict)
-WHERE submission = ?"""
+DAY_SECONDS = 86_400
 
 
-class ClipListener(NamedTuple):
-    """A person who checks other people's recordings, given by the ID of the `campaign` and the person's `account`."""
+class HeldClip(NamedTuple):
+    """The file of the `clip` that a person has been given, at the Unix time `since`."""
 
-    campaign: int
-    account: str
-
-
-class AssignedClip(NamedTuple):
-    """A recording that a listener has been given to check.
-
-    Attributes:
-        ticket: A random text that the listener sends back with the vote. It does not reveal who has recorded the clip.
-        payload: The CID of the submission's data.
-        item: The index of the recording in that submission.
-    """
-
-    ticket: str
-    payload: str
-    item: int
+    clip: str
+    since: float
 
 
-def assign_clip(ledger: ReviewLedger, listener: ClipListener) -> AssignedClip | None:
-    """Give a listener another person's recording to check, or return None if no recording needs this listener's vote.
+class ListeningQueue:
+    """Knows which recording each listener has been given. A restart forgets that, and loses no vote."""
 
-    A listener who has not yet voted on the last recording gets that one again.
+    def __init__(self) -> None:
+        self._held: dict[int, dict[str, HeldClip]] = {}  # by the collection's number, and by account
+        self._lock = threading.Lock()
 
-    Raises:
-        HydraError: The listener has heard or skipped too many clips within a day.
-    """
-    now = time.time()
-    with ledger.writing() as database:
-        if held := database.execute(_HELD_CLIP, listener).fetchone():
-            return AssignedClip(*held)
-        database.execute("DELETE FROM votes WHERE campaign = ? AND listener = ? AND verdict IS NULL", listener)
-        query = "SELECT verdict FROM votes WHERE campaign = ? AND listener = ? AND assigned_at > ?"
-        today = [row["verdict"] for row in database.execute(query, (*listener, now - _DAY_SECONDS))]
-        if len(today) >= MAX_DAILY_CLIPS or today.count(ItemVerdict.SKIP) >= MAX_DAILY_SKIPS:
-            raise HydraError("you have checked or skipped enough recordings for one day", remedy="continue tomorrow")
-        [heard] = database.execute(
-            "SELECT count(*) FROM votes WHERE campaign = ? AND listener = ?", listener
-        ).fetchone()
-        is_random_turn = (heard + 1) % RANDOM_EVERY == 0
-        values = listener._asdict() | {"reserved_since": now - RESERVED_SECONDS}
-        for order in [_BY_LOT] if is_random_turn else [_BY_DOUBT, _BY_LOT]:
-            if clip := database.execute(f"{_NEXT_CLIP} {order} LIMIT 1", values).fetchone():
-                ticket = secrets.token_hex(16)
-                columns = "campaign, listener, submission, item, ticket, assigned_at"
-                row = (*listener, clip["submission"], clip["item"], ticket, now)
-                database.execute(f"INSERT INTO votes ({columns}) VALUES (?, ?, ?, ?, ?, ?)", row)
-                return AssignedClip(ticket, clip["payload"], clip["item"])
-    return None
+    def assign(self, index: ItemIndex, account: str) -> HeldClip | None:
+        """Give a listener another person's recording to check, or return None if none needs this listener's vote.
 
+        A listener who has not yet voted on the last recording gets that one again. Blocking.
 
-def held_clip(ledger: ReviewLedger, listener: ClipListener) -> AssignedClip | None:
-    """Return the recording that `assign_clip` has given a listener, unless it has a vote since or is withdrawn."""
-    return next((AssignedClip(*row) for row in ledger.read(_HELD_CLIP, *listener)), None)
+        Raises:
+            HydraError: The listener has heard or skipped too many clips within a day.
+        """
+        now, state = time.time(), index.collection.state
+        with self._lock:
+            held = self._held.setdefault(index.collection.number, {})
+            if (last := held.get(account)) and awaits_vote(state, last.clip, account):
+                return last
+            held.pop(account, None)
+            own = index.votes_of(account)
+            require_rested([each.verdict == ItemVerdict.SKIP for each in own if each.time > now - DAY_SECONDS])
+            recent = (each for each in held.items() if each[1].since > now - RESERVED_SECONDS)
+            reserved = Counter(each.clip for holder, each in recent if awaits_vote(state, each.clip, holder))
 
+            def is_wanted(item: IndexedItem) -> bool:
+                clip, found = _clip_of(state, item), item.status
+                has_room = max(found.votes_for, found.votes_against) + reserved[clip] < AGREEING_VOTES
+                return has_room and awaits_vote(state, clip, account)
 
-def earliest_vote(ledger: ReviewLedger, listener: ClipListener, ticket: str) -> float:
-    """Return the Unix time by which a listener can have played the recording with this `ticket`, or 0 if it is none."""
-    query = f"""SELECT assigned_at + {PLAYED_SHARE} * coalesce(json_extract(clip, '$.seconds'), 0)
-    FROM votes JOIN items USING (campaign, submission, item) WHERE campaign = ? AND listener = ? AND ticket = ?"""
-    return next((float(row[0]) for row in ledger.read(query, *listener, ticket)), 0)
+            item = index.next_to_hear(is_wanted, is_random=(len(own) + 1) % RANDOM_EVERY == 0)
+            if item:
+                held[account] = HeldClip(_clip_of(state, item), now)
+            return held.get(account)
+
+    def is_last(self, collection: Collection, account: str, clip: str) -> bool:
+        """Return whether a listener has asked for no other recording since this one, as far as this queue knows."""
+        last = self._held.get(collection.number, {}).get(account)
+        return last is None or last.clip == clip
 
 
-def cast_vote(ledger: ReviewLedger, listener: ClipListener, ticket: str, verdict: ItemVerdict) -> None:
-    """Record a person's `verdict` on the recording that `assign_clip` has given them with this `ticket`.
+def require_rested(skipped: list[bool]) -> None:
+    """Raise HydraError if a person has reached a daily limit, given which of the last day's clips were skipped."""
+    if len(skipped) >= MAX_DAILY_CLIPS or sum(skipped) >= MAX_DAILY_SKIPS:
+        raise HydraError("you have checked or skipped enough recordings for one day", remedy="continue tomorrow")
 
-    If other votes or the sponsor have decided about the recording meanwhile, the vote is stored as a skip, and does not
-    count.
+
+def awaits_vote(state: CollectionState, clip: str, account: str) -> bool:
+    """Return whether a collection has a recording, and the person with this account has neither made nor heard it."""
+    found = state.items_with(clip)
+    is_own = any(upload.received.contributor == account for upload, _ in found)
+    return bool(found) and not is_own and vote_on(state, clip, account) is None
+
+
+def vote_on(state: CollectionState, clip: str, account: str) -> ClipVote | None:
+    """Return a person's vote on the recording in the file `clip`, which may be a skip, or None if there is none."""
+    cast = ((place, vote) for upload, place in state.items_with(clip) for vote in _votes(upload))
+    return next((vote for place, vote in cast if (vote.item, vote.listener) == (place, account)), None)
+
+
+def cast_vote(index: ItemIndex, account: str, clip: str, verdict: ItemVerdict) -> None:
+    """Record a person's `verdict` on the recording in the file `clip`. Blocking.
+
+    If other votes or the sponsor have decided about the recording meanwhile, the vote is stored as a skip.
 
     Raises:
-        HydraError: The ticket is not that of the person's current recording.
+        HydraError: The person has voted on the recording before, or it is withdrawn.
     """
-    with ledger.writing() as database:
-        held = database.execute(
-            f"""SELECT submission, {UNDECIDED} AS is_undecided FROM votes JOIN items USING (campaign, submission, item)
-            WHERE campaign = ? AND listener = ? AND ticket = ? AND verdict IS NULL""",
-            (*listener, ticket),
-        ).fetchone()
-        if held is None:
-            raise HydraError("this recording is not waiting for your answer", remedy="ask for the next one")
-        vote = (verdict if held["is_undecided"] else ItemVerdict.SKIP, held["submission"], ticket)
-        database.execute("UPDATE votes SET verdict = ? WHERE submission = ? AND ticket = ?", vote)
-        count_votes(database, [held["submission"]])
-        recording.record_change(ledger, database, [held["submission"]], recording.votes)
+
+    def entries(state: CollectionState) -> list[Voted]:
+        if not awaits_vote(state, clip, account):
+            raise not_waiting()
+        found = state.items_with(clip)
+        undecided = [
+            (upload, place) for upload, place in found if statuses(state, upload, index.ended)[place].needs_votes
+        ]
+        upload, place = (undecided or found)[0]
+        vote = ClipVote(place, account, (verdict if undecided else ItemVerdict.SKIP).value, int(time.time()))
+        return [Voted(upload=upload.number, votes=tuple(sorted((*_votes(upload), vote))))]
+
+    index.collection.record(entries)
 
 
-def discard_votes(ledger: ReviewLedger, account: str) -> None:
-    """Delete all of one person's votes on recordings. Other listeners are then asked about those again."""
-    with ledger.writing() as database:
-        rows = database.execute("SELECT submission FROM votes WHERE listener = ?", (account,)).fetchall()
-        database.execute("DELETE FROM votes WHERE listener = ?", (account,))
-        changed = {row["submission"] for row in rows}
-        count_votes(database, changed)
-        recording.record_change(ledger, database, changed, recording.votes)
+def not_waiting() -> HydraError:
+    """Return the error for an answer to a recording that the person has not been given, or has answered."""
+    return HydraError("this recording is not waiting for your answer", remedy="ask for the next one")
 
 
-def count_votes(database: sqlite3.Connection, submissions: Iterable[int]) -> None:
-    """Recount the votes for and against each recording of these submissions, inside the caller's database transaction.
+def _votes(upload: Upload) -> tuple[ClipVote, ...]:
+    return upload.voted.votes if upload.voted else ()
 
-    The submissions are also marked as changed, so that `exchange_votes` sends their votes to the sponsor.
-    """
-    for submission in submissions:
-        database.execute(_TALLY, (submission,))
-        # The time keeps the marks growing even if the ledger is lost, and the maximum even if the clock is set back.
-        mark = "max(?, (SELECT max(voted_at) + 1 FROM submissions))"
-        database.execute(f"UPDATE submissions SET voted_at = {mark} WHERE submission = ?", (time.time_ns(), submission))
+
+def _clip_of(state: CollectionState, item: IndexedItem) -> str:
+    assert state.terms is not None and state.terms.recording_column is not None and item.status.row is not None
+    return str(item.status.row[state.terms.recording_column.name])

@@ -137,6 +137,7 @@ function draw(withCards) {
           tile("Checked", count(checked(counts)), `unchanged drafts: ${count(counts.accepted)}`),
           tile("Waiting", count(counts.waiting), `${count(drafted)} with a draft`),
           tile("Texts differ", count(counts.disputed), "left out until you decide"),
+          ...(counts.withheld > 0 ? [tile("Personal data", count(counts.withheld), "left out until you decide")] : []),
         )
       : hint("Confirmed people can write down recordings on their phones. Only what they have checked is trained on."),
   );

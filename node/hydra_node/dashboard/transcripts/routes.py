@@ -1,7 +1,6 @@
 """The dashboard's routes with which a host's owner hears a collection's parts, and decides on their texts."""
 
 import asyncio
-from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,7 +13,8 @@ from hydra_node.campaigns.continuing import takes_uploads
 from hydra_node.client.client import Client
 from hydra_node.collection import files
 from hydra_node.collection.folder import Collection
-from hydra_node.collection.parts import Part, list_parts, write_texts
+from hydra_node.collection.part_index import part_index_of
+from hydra_node.collection.parts import Part, write_texts
 from hydra_node.collection.texts import ORGANIZER, TextState
 from hydra_node.dashboard.view import ChainView
 from hydra_node.datasets import audio
@@ -76,7 +76,7 @@ class TranscriptApi:
 
         def read() -> bytes:
             collection = self._collection(request)
-            if clip not in collection.state.clips():
+            if not collection.state.has_clip(clip):
                 raise web.HTTPNotFound(text="This recording has been withdrawn.")
             return audio.encode(files.read_clip(collection.path, clip))
 
@@ -108,7 +108,7 @@ def describe_texts(collection: Collection) -> dict[str, Any]:
     state = collection.state
     is_speech = collection.terms.recording_column is not None
     return {
-        "text_changes": [state.texts.changes, len(state.uploads), state.withdrawals] if is_speech else None,
+        "text_changes": [len(state.texts.changes), len(state.changes)] if is_speech else None,
         "takes_uploads": takes_uploads(collection),
         "has_spoken_consent": bool(state.spoken_consent),
         "has_free_speech": collection.terms.has_free_speech,
@@ -131,37 +131,25 @@ def describe_models(view: ChainView, home: Path) -> dict[str, Any]:
 
 
 def _page(collection: Collection, selection: _Selection, names: Mapping[str, str]) -> dict[str, Any]:
-    found, texts = list_parts(collection.state), collection.state.texts
-    is_found = matcher(selection.search)
-    wanted = {name for name in {each.recording for each in found} if is_found(searchable(name))}
-    named = [each for each in found if each.recording in wanted]
-    matches = [each for each in named if each.transcript.state is selection.state]
-    start = min(selection.start, max(0, len(matches) - 1) // PAGE_PARTS * PAGE_PARTS)
-    by_recording = defaultdict[str, Counter[str]](Counter)
-    for part in (each for each in named if each.recording):
-        by_recording[part.recording][part.transcript.state] += 1
-    disputes = Counter(
-        w.author
-        for each in found
-        if each.transcript.state is TextState.DISPUTED
-        for w in each.transcript.writings
-        if w.text is not None
-    )
-    authors = [each for each in list(texts.by_author) if each != ORGANIZER]
+    index, texts = part_index_of(collection), collection.state.texts
+    counts, is_found = index.counts(), matcher(selection.search)
+    recordings = {name: each for name, each in counts.recordings.items() if is_found(searchable(name))}
+    is_wanted = (lambda part: part.recording in recordings) if selection.search.strip() else None
+    found, start, matches = index.page(selection.state, selection.start, PAGE_PARTS, is_wanted)
+    authors = [each for each in list(texts.by_author) if each != ORGANIZER and texts.by_author[each]]
     return {
-        "counts": dict.fromkeys(TextState, 0) | Counter(each.transcript.state for each in found),
-        "drafted": sum(each.transcript.state is TextState.WAITING and bool(each.transcript.drafts) for each in found),
+        "counts": dict.fromkeys(TextState, 0) | counts.states,
+        "drafted": counts.drafted,
         "has_archive": bool(texts.recordings),
-        "recordings": [
-            {"name": name, "counts": counts} for name, counts in list(by_recording.items())[:MAX_RECORDINGS]
-        ],
-        "more_recordings": max(0, len(by_recording) - MAX_RECORDINGS),
+        "recordings": [{"name": name, "counts": each} for name, each in list(recordings.items())[:MAX_RECORDINGS]],
+        "more_recordings": max(0, len(recordings) - MAX_RECORDINGS),
         "authors": [
-            {"name": names.get(each, ""), "texts": texts.count_by(each), "disputed": disputes[each]} for each in authors
+            {"name": names.get(each, ""), "texts": texts.count_by(each), "disputed": counts.disputes[each]}
+            for each in authors
         ],
-        "parts": [_part(each, names) for each in matches[start : start + PAGE_PARTS]],
+        "parts": [_part(each, names) for each in found],
         "start": start,
-        "matches": len(matches),
+        "matches": matches,
         "page_size": PAGE_PARTS,
     }
 

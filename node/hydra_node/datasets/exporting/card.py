@@ -19,8 +19,9 @@ _PROVENANCE = """
 ## Provenance
 
 `contributor_id` is a pseudonym, or `sponsor` for the examples with which the campaign began. `review_result` is
-`confirmed` if two listeners or the sponsor accepted the row, `corrected` if the sponsor changed its text or label, and
-`unchecked` if no person has decided on it. Rows that were rejected, dropped or withdrawn are absent.
+`confirmed` if two listeners or the sponsor accepted the row, `corrected` if the sponsor changed its text or label,
+`corrected_by_listener` if a listener wrote the words that were really said, and `unchecked` if no person has decided on
+it. Rows that were rejected, dropped or withdrawn are absent.
 """
 _RECORDING_CHECKS = """
 `votes_for` and `votes_against` count the listeners. `doubt` is a program's estimate, from 0 to 1, that something is

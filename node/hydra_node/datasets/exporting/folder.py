@@ -21,6 +21,7 @@ import pyarrow as pa
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
+from hydra_node.datasets.campaign_manifest import CheckResult
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.exporting import card, tables
@@ -100,7 +101,12 @@ def _write_recordings(
             name = f"{index // _FILES_PER_FOLDER:03}/{index:06}.wav"
             (folder / name).parent.mkdir(exist_ok=True)
             (folder / name).write_bytes(audio.encode(row[recording.name]))
-            own = [_format_cell(column, row[column.name], is_prompt=column.name in prompted) for column in cells]
+            exact = (
+                ()
+                if prompted and provenance["review_result"][index].as_py() == CheckResult.CORRECTED_BY_LISTENER
+                else prompted
+            )
+            own = [_format_cell(column, row[column.name], is_prompt=column.name in exact) for column in cells]
             added = [_defused(column[index].as_py()) for column in provenance.values()]
             writer.writerow([name, *own, *added])
             seconds[index] = len(row[recording.name]) / audio.SAMPLE_RATE

@@ -33,6 +33,7 @@ MISSING = NULLS | {"", "NA", "N/A", "n/a", "NaT", "None", "?"}
 """
 MAX_NAME = 200
 _FORMULA_SIGNS = ("=", "+", "-", "@")
+_AFTER_SEMICOLON = re.compile(r';(?="*[=+@-])')
 _NUMBER = re.compile(r"[-+]?((\d++\.?\d*|\.\d+|(\d+|\d{1,3}(\.\d{3})+),\d+)(e[-+]?\d+)?|inf|infinity)", re.A | re.I)
 _SPACED_NUMBER = re.compile(r"[-+]?[1-9]\d{0,2}([ \u00a0\u2009\u202f]\d{3})+([.,]\d+)?", re.A)
 _SIGNS = str.maketrans("\u2212\uff0d\u066b\uff0e", "--..", "\u066c")
@@ -189,8 +190,12 @@ def name_of(column: Column, cell: Any) -> str:
 
 
 def defuse_formula(text: str) -> str:
-    """Prefix an untrusted text with an apostrophe if a spreadsheet would run it as a formula in a CSV file."""
-    return f"'{text}" if text.lstrip().startswith(_FORMULA_SIGNS) else text
+    """Put an apostrophe wherever a spreadsheet would begin a formula in an untrusted text of a CSV file.
+
+    That is at its start, and also after a semicolon, at which many countries' spreadsheets divide cells.
+    """
+    defused = _AFTER_SEMICOLON.sub(";'", text) if ";" in text else text
+    return f"'{defused}" if text.lstrip().startswith(_FORMULA_SIGNS) else defused
 
 
 def index_spellings(names: Sequence[str]) -> dict[str, int]:

@@ -10,7 +10,6 @@ has lost it, and repeats it.
 
 import asyncio
 import hashlib
-import sqlite3
 from collections.abc import Callable, Sequence
 from enum import StrEnum, auto
 from typing import Annotated
@@ -22,10 +21,11 @@ from hydra_node.collection import files
 from hydra_node.collection.entries import StoredRow
 from hydra_node.collection.files import DamagedFileError
 from hydra_node.collection.folder import MAX_UNDOS, Collection, Collections
-from hydra_node.collection.review.ledger import ItemState, ReviewLedger
-from hydra_node.collection.review.recording import upload_of
+from hydra_node.collection.index import IndexOf
 from hydra_node.collection.state import Upload
+from hydra_node.collection.status import ItemState, ItemStatus, is_final
 from hydra_node.datasets import items
+from hydra_node.datasets.campaign_manifest import CheckResult
 from hydra_node.datasets.columns import Column
 from hydra_node.gateway.data.campaigns import MAX_WORKERS, CampaignNumber
 from hydra_node.gateway.data.previews import MAX_CHARACTERS, THUMBNAIL_SIDE, Preview, preview_row
@@ -79,13 +79,13 @@ class GivenApi:
 
     Args:
         collections: The host's collections.
-        ledger: The page's index of them, which has the state of each item.
+        index_of: Tells the state of each item.
         book: The network's people.
     """
 
-    def __init__(self, collections: Collections, ledger: ReviewLedger, book: PeopleStore) -> None:
+    def __init__(self, collections: Collections, index_of: IndexOf, book: PeopleStore) -> None:
         self._collections = collections
-        self._ledger = ledger
+        self._index_of = index_of
         self._book = book
         self._readers = asyncio.Semaphore(MAX_WORKERS)
         self._changing = asyncio.Lock()  # a change moves items to other uploads, where the next must look for them
@@ -116,27 +116,22 @@ class GivenApi:
 
     def _describe(self, collection: Collection, person: Person) -> _Given:
         terms, state, uploads = collection.terms, collection.state, _uploads_of(collection, person)
-        query = "SELECT * FROM reviewed WHERE campaign = ? AND contributor = ?"
-        rows = self._ledger.read(query, collection.number, person.account) if uploads else []
-        reviews = {(upload.number, row["item"]): row for row in rows if (upload := upload_of(state, row))}
-        commitments: dict[int, list[str]] = {}
-        for (account, commitment), number in list(state.commitments.items()):
-            if account == person.account:
-                commitments.setdefault(number, []).append(f"0x{commitment}")
+        index = self._index_of(collection)
         texts = [column for column in terms.columns if column.kind not in (*_MEDIA, "array")]
 
         def describe(upload: Upload) -> _Upload:
-            names = commitments.get(upload.number, [])
-            if upload.withdrawn:
+            names = [f"0x{each}" for each in state.announcements(upload)]
+            indexed = index.get(upload.number)
+            if indexed is None:
+                upload = collection.state.uploads[upload.number]  # which may have been withdrawn just now
                 shown = [_Item(_key(upload, row), _texts(texts, row)) for row in collection.withdrawn_rows(upload)]
                 return _Upload(names, shown, True, _withdrawal_id(upload), collection.undo_until(upload))
-            found = [reviews.get((upload.number, index)) for index in range(len(upload.rows))]
+            has_result = is_final(state, indexed.upload, index.ended)
             shown = [
-                _Item(_key(upload, row), _texts(texts, row), *_outcome(review))
-                for row, review in zip(upload.rows, found, strict=True)
+                _Item(_key(upload, row), _texts(texts, row), *_outcome(indexed.upload, item, has_result=has_result))
+                for row, item in zip(upload.rows, indexed.items, strict=False)
             ]
-            is_final = all(each and _is_final(each) for each in found)
-            return _Upload(names, shown, is_final, "", 0, has_no_undo=upload.received.undos >= MAX_UNDOS)
+            return _Upload(names, shown, has_result, "", 0, has_no_undo=upload.received.undos >= MAX_UNDOS)
 
         media = sorted({column.kind for column in _media_columns(collection)})
         return _Given(
@@ -214,7 +209,7 @@ def _withdraw_items(collection: Collection, own: Sequence[Upload], keys: set[str
         elif chosen:
             whole.append(upload.number)
     if whole:
-        collection.withdraw(whole)  # together, since each call writes the whole record again
+        collection.withdraw(whole)
 
 
 def _undo_withdrawals(collection: Collection, own: Sequence[Upload], ids: set[str]) -> None:
@@ -226,7 +221,7 @@ def _undo_withdrawals(collection: Collection, own: Sequence[Upload], ids: set[st
 
 
 def _uploads_of(collection: Collection, person: Person) -> list[Upload]:
-    return [each for each in collection.uploads() if each.received.contributor == person.account]
+    return collection.state.given_by(person.account)
 
 
 def _media_columns(collection: Collection) -> list[Column]:
@@ -244,22 +239,18 @@ def _texts(columns: Sequence[Column], row: StoredRow) -> list[Preview]:
     ]
 
 
-def _is_final(review: sqlite3.Row) -> bool:
-    return bool(review["paid_wei"] or review["needs_no_score"])
-
-
-def _outcome(review: sqlite3.Row | None) -> tuple[GivenState, str]:
-    """Return an item's state and the reason for it, given its row of the view `reviewed`, if it has one yet."""
-    if review is None or not (review["is_checked"] or _is_final(review)):
-        return GivenState.RECEIVED, ""
-    match review["state"]:
+def _outcome(upload: Upload, item: ItemStatus, *, has_result: bool) -> tuple[GivenState, str]:
+    """Return what a person is told about an item, and the reason. `has_result` is whether no score is still to come."""
+    match item.state:
         case ItemState.REJECTED:
-            return GivenState.LEFT_OUT, review["reason"] or review["rejection"]
+            return GivenState.LEFT_OUT, item.reason or upload.findings.rejection
         case ItemState.DROPPED:
-            return GivenState.LEFT_OUT, review["drop_reason"]
-        case ItemState.WITHHELD:
+            return GivenState.LEFT_OUT, item.reason
+        case ItemState.WITHHELD if item.flags:
             return GivenState.LEFT_OUT, ItemState.WITHHELD
-    return GivenState.ACCEPTED if _is_final(review) else GivenState.RECEIVED, ""
+        case ItemState.KEPT | ItemState.FLAGGED if has_result and item.result is not CheckResult.UNSCORED:
+            return GivenState.ACCEPTED, ""
+    return GivenState.RECEIVED, ""
 
 
 def _key(upload: Upload, row: StoredRow) -> str:

@@ -9,7 +9,7 @@ from functools import lru_cache
 import msgspec
 
 from hydra_node.collection.folder import Collection
-from hydra_node.collection.review.ledger import ReviewLedger
+from hydra_node.collection.index import IndexOf, Tally
 from hydra_node.collection.state import CollectionState
 from hydra_node.gateway.people import room
 from hydra_node.gateway.people.store import PeopleStore, PersonState
@@ -18,36 +18,28 @@ from hydra_node.protocol.campaigns.prompt_assignment import ANSWERED
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.row_view import RowView
 
-_LEFT_OUT = """SELECT contributor, count(*) FROM reviewed WHERE campaign = ? AND NOT is_withdrawn
-    AND (is_checked OR needs_no_score) AND state IN ('dropped', 'rejected') GROUP BY contributor"""
-
 
 class Offers:
     """Answers what phones ask about a host's collections, from their records. The methods block.
 
     Args:
         book: The network's people.
-        reviews: The page's index of the collections, which tells what the review has left out.
+        index_of: Tells what each collection's review has left out.
     """
 
-    def __init__(self, book: PeopleStore, reviews: ReviewLedger) -> None:
+    def __init__(self, book: PeopleStore, index_of: IndexOf) -> None:
         self._book = book
-        self._reviews = reviews
-        self._left_out: dict[int, dict[str, int]] = {}
-
-    def refresh(self, collection: Collection) -> None:
-        """Take the latest state of a collection's review into account."""
-        self._left_out[collection.number] = dict(map(tuple, self._reviews.read(_LEFT_OUT, collection.number)))
+        self._index_of = index_of
 
     def kept(self, collection: Collection) -> Counter[str]:
         """Count by contributor the items of a collection that are neither withdrawn, dropped nor rejected."""
-        return room.count_kept(collection.uploads(), self._left_out.get(collection.number, {}))
+        return self._index_of(collection).tally(Tally.HELD)
 
     def room(self, collection: Collection, account: str) -> int:
         """Return how many more items the person with this account may give to a collection."""
         wanted = collection.state.items_wanted
         unconfirmed = {each.account for each in self._book.everybody() if each.state is not PersonState.CONFIRMED}
-        own = room.largest_share(wanted, self._book.count()) - room.count_given(collection.uploads(), account)
+        own = room.largest_share(wanted, self._book.count()) - collection.state.count_given(account)
         return max(0, min(own, room.open_places(wanted, self.kept(collection), unconfirmed, account)))
 
 

@@ -5,10 +5,7 @@ ones, and what the review leaves out takes none from anybody but its giver.
 """
 
 import math
-from collections import Counter
-from collections.abc import Container, Iterable, Mapping
-
-from hydra_node.collection.state import Upload
+from collections.abc import Container, Mapping
 
 LEAST_SHARE = 0.1
 """The fraction of a collection's items that one person may always give, however many people have joined.
@@ -28,26 +25,12 @@ def largest_share(wanted: int, people: int) -> int:
     return math.ceil(wanted * max(LEAST_SHARE, EQUAL_SHARES / max(1, people)))
 
 
-def count_kept(uploads: Iterable[Upload], left_out: Mapping[str, int]) -> Counter[str]:
-    """Count the items of each contributor that are neither withdrawn nor among those that the review has `left_out`."""
-    present = Counter[str]()
-    for upload in uploads:
-        present[upload.received.contributor] += len(upload.rows)
-    return present - Counter(left_out)
-
-
-def count_given(uploads: Iterable[Upload], account: str) -> int:
-    """Count all items that an account has ever given, including the withdrawn ones."""
-    own = (each for each in uploads if each.received.contributor == account)
-    return sum(each.received.items for each in own if not each.received.origins)
-
-
 def open_places(wanted: int, kept: Mapping[str, int], unconfirmed: Container[str], account: str) -> int:
     """Return how many more items a collection takes from `account`, apart from that person's own limit.
 
     Args:
         wanted: How many items the collection should keep.
-        kept: The result of `count_kept`.
+        kept: The items of each contributor that are neither withdrawn, dropped nor rejected.
         unconfirmed: The accounts of the people whom the organizer has not confirmed, or has removed.
         account: The person who asks. If they are unconfirmed, other such people count too, each with at most a tenth.
     """

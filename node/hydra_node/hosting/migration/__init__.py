@@ -9,8 +9,8 @@ The chain may be replaced right afterward, so `history` reads it only once, and 
     migration/chain.json        the last job's number and everybody's earnings; it shows that the chain has been read
     migration/campaign-N.json   a campaign whose collection is still incomplete
 
-`filling` makes a collection of each such campaign, from the `old_files` and the `reviews`. `host_files` converts the
-members and settings of 0.5.
+`filling` makes a collection of each such campaign, from the `old_files` and the reviews' databases. `host_files`
+converts the members and settings of 0.5.
 """
 
 import logging

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import compress
+from pathlib import Path
 
 import msgspec
 
@@ -26,6 +27,7 @@ from hydra_node.collection.entries import (
     Voted,
 )
 from hydra_node.collection.folder import Collection
+from hydra_node.collection.review.earlier import DamagedReviewError, OldReview, SubmissionName
 from hydra_node.collection.state import CollectionState
 from hydra_node.datasets import items, sealed
 from hydra_node.datasets.columns import LIST_KINDS, Column, check_columns
@@ -36,7 +38,6 @@ from hydra_node.events import Busy, Listener
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.migration.campaigns import OldCampaign, OldUpload
 from hydra_node.hosting.migration.old_files import OldBlocks, node_folders
-from hydra_node.hosting.migration.reviews import OldReview, read_review
 from hydra_node.ipfs.ipld import large_nodes, unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError, PostedPrompts
@@ -75,9 +76,8 @@ def fill_collection(folder: HostFolder, campaign: OldCampaign, report: Listener)
     has_lists = any(column.kind in LIST_KINDS for column in policy.columns)
     if (campaign.is_closed or has_lists) and not (collection.uploads() or collection.state.rounds):
         collection.close()
-    review = read_review(folder, campaign)
+    review, problems = _read_review(folder, campaign)
     filling = _Filling(folder, collection, campaign, policy, blocks, review)
-    problems = list(review.problems)
     filling.add_round()
     parts = {"prompts": filling.add_prompts, "examples": filling.add_examples, "final scores": filling.add_scores}
     for part, add in parts.items():
@@ -169,7 +169,7 @@ class _Filling:
         if self.campaign.scores:
             try:
                 document = large_nodes.read(Cid.parse(self.campaign.scores), self.blocks.block).value
-                self.review.add_scores(self.campaign, Scores.read(document))
+                self.review.add_scores(_revealed(self.campaign), Scores.read(document))
             except HydraError:
                 if not any(each.paid_wei for each in self.review.assessed.values()):  # a review of 0.6 has them too
                     raise
@@ -249,3 +249,20 @@ class _Filling:
 
     def _cat(self, cid: str) -> bytes:
         return self.blocks.cat(Cid.parse(cid), items.MAX_PAYLOAD_BYTES)
+
+
+def _revealed(campaign: OldCampaign) -> list[SubmissionName]:
+    uploads = (each for each in campaign.uploads if each.is_revealed)
+    return [SubmissionName(each.submission, each.contributor, each.payload, each.items) for each in uploads]
+
+
+def _read_review(folder: HostFolder, campaign: OldCampaign) -> tuple[OldReview, list[str]]:
+    """Return what the databases of a host's home know about a campaign, and a sentence for each that is damaged."""
+    name, review, problems = Path("reviews", f"{campaign.network}.sqlite"), OldReview(), []
+    # The owner's comes last, so that its decisions replace the page's copies of them.
+    for file in filter(Path.exists, (each / name for each in [*node_folders(folder), folder.path.parent])):
+        try:
+            review.add_database(file, _revealed(campaign))
+        except DamagedReviewError as error:
+            problems.append(error.what)
+    return review, problems

@@ -20,9 +20,9 @@ from hydra_node.chain.embedded.store import ChainDatabase
 from hydra_node.chain.events.layouts import layout_of
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import hosted_url
+from hydra_node.collection.review.earlier import copy_of
 from hydra_node.events import Listener, Notice
 from hydra_node.hosting.folder import HostFolder
-from hydra_node.hosting.migration.old_files import copy_of
 
 _JOB_EVENTS = (events.JobOpened, events.JobUpdated, events.RoundSettled, events.Claimed)
 _CAMPAIGN_EVENTS = (events.CampaignOpened, events.Committed, events.Revealed, events.Revoked)
@@ -82,7 +82,7 @@ def read_history(folder: HostFolder, report: Listener) -> OldHistory:
     addresses = Deployment.load(folder.deployment_file).addresses
     label = hosted_url.label_of(folder.identity().public_key)
     file = folder.path / "chain" / "chain.sqlite"
-    with copy_of(file, folder) as copy:
+    with copy_of(file, folder.path.parent) as copy:
         try:
             found = _read_chain(copy.parent, label)
         except Exception as error:  # noqa: BLE001  py-evm raises all kinds of errors for a damaged database
@@ -119,7 +119,7 @@ def _read_chain(directory: Path, label: str) -> _Logs:
 def _read_cache(file: Path, folder: HostFolder) -> _Logs | None:
     """Return the logs in a node's event store, or None if that is damaged too."""
     logs = []
-    with copy_of(file, folder) as copy, closing(sqlite3.connect(copy)) as database:
+    with copy_of(file, folder.path.parent) as copy, closing(sqlite3.connect(copy)) as database:
         try:
             for block, time, text in database.execute(
                 "SELECT block, timestamp, raw FROM logs ORDER BY block, position"

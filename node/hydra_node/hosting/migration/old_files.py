@@ -5,8 +5,6 @@ database as they open it.
 """
 
 import contextlib
-import shutil
-from collections.abc import Iterator
 from pathlib import Path
 
 from hydra_node.chain.rpc import hosted_url
@@ -49,13 +47,3 @@ class OldBlocks:
         while walk.wanted is not None:
             chunks.append(walk.feed(self.block(walk.wanted)))
         return b"".join(chunks)
-
-
-@contextlib.contextmanager
-def copy_of(database: Path, folder: HostFolder) -> Iterator[Path]:
-    """Yield a temporary copy of a SQLite file, under the same name and with its write-ahead log."""
-    with filesystem.scratch_folder(".hydra-", folder.path.parent) as scratch:
-        for name in (database.name, f"{database.name}-wal"):
-            with contextlib.suppress(FileNotFoundError):
-                shutil.copyfile(database.with_name(name), scratch / name)
-        yield scratch / database.name
