@@ -4,22 +4,22 @@ import asyncio
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from unittest.mock import ANY, AsyncMock, MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from hydra_node.campaigns.contributing import submit
 from hydra_node.campaigns.contributing.submit import PreparedSubmission, Submitter
-from hydra_node.chain.bindings.events import Committed, Revealed
+from hydra_node.chain.bindings.events import Committed, JobUpdated, Revealed
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items
-from hydra_node.events import Event
+from hydra_node.events import Event, Topic
 from hydra_node.ipfs.ipld.unixfs import cid_of
-from tests.support.events import FakeHistory, fast_poller
+from tests.support.events import FakeHistory, fast_poller, make_event
 
 WALLET = Wallet.create()
 PAYLOAD = items.pack([b"a"])
@@ -28,7 +28,7 @@ PREPARED = PreparedSubmission(PAYLOAD, bytes(32), 1)
 
 def client_of(wallet: Wallet = WALLET, chain: int = 1, registry: str = "11") -> MagicMock:
     client = MagicMock(history=FakeHistory(), address=wallet.address)
-    client.history.refresh = lambda: None
+    client.history.emit(JobUpdated, job_id=1, job=MagicMock(ended_at=0, window=20, work_end=100))
     client.sender.wallet = wallet
     client.submissions.address = "0x" + registry * 20
     client.deployment = Deployment(chain_id=chain, block=0, addresses={"registry": client.submissions.address})
@@ -67,28 +67,26 @@ def test_no_other_wallet_network_or_data_shares_a_salt(tmp_path: Path) -> None:
 async def test_a_submission_that_a_reorg_renumbered_is_revealed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def find(kind: type, *, final: bool = False, **_: object) -> list[MagicMock]:
-        return [MagicMock(submission_id=2 if final else 1, commitment=ANY)] if kind is Committed else []
+    client, prepared = client_of(), PreparedSubmission(b"", bytes(32), 1)
+    commitment = submitter_in(tmp_path, client)._derive_opening(prepared).commitment
+    fields = {"job_id": 1, "contributor": client.address, "commitment": commitment, "block": 2}
+    client.history.replace_from(2, [make_event(Committed, submission_id=1, **fields)], final_block=1)
 
-    client = MagicMock()
-    client.address = client.submissions.address = "0x" + "11" * 20
-    client.deployment.chain_id = 1
-    client.derive_secret = WALLET.derive_secret
-    client.history.find = find
-    client.history.now = 10
-    client.command = str
+    def reorganize_before_reveal(event: Event) -> None:
+        if event.topic is Topic.REVEAL_DUE:
+            client.history.replace_from(2, [make_event(Committed, submission_id=2, **fields)], final_block=2)
+
+    client.command = client.about_money = str
     client.poller = fast_poller()
-    monkeypatch.setattr(lifecycle, "job_state", lambda *_: MagicMock(ended_at=0))
-    monkeypatch.setattr(submit, "is_queued", lambda *_: True)
-    monkeypatch.setattr(submit, "reveal_deadline", lambda *_: 20)
+    monkeypatch.setattr(submit, "wait_for_committee", AsyncMock())
     monkeypatch.setattr(submit, "wait_until_held", AsyncMock())
     monkeypatch.setattr(submit, "campaign_terms", MagicMock())
     monkeypatch.setattr(submit, "chain_time", lambda _: 10)
     host = MagicMock(directory=tmp_path)
     host.ipfs.add = cid_of
-    submitter = Submitter(host, client, SecretStore(tmp_path), 1, print)
+    submitter = Submitter(host, client, SecretStore(tmp_path), 1, reorganize_before_reveal)
 
-    assert await submitter.contribute(PreparedSubmission(b"", bytes(32), 1), wait=False) == 2
+    assert await submitter.contribute(prepared, wait=False) == 2
     assert client.submissions.reveal.call_args.args[0] == 2
 
 

@@ -171,7 +171,7 @@ async def test_a_removed_person_can_only_withdraw(page: Page, book: PeopleStore)
 async def test_nobody_lists_the_submissions_of_another_person(page: Page, book: PeopleStore) -> None:
     eve, _ = await page.join("Eve"), await page.join("Ada")
     await eve.ask(f"/data/accounts/{book.named('Ada').account}")
-    assert page.relayer.client.history.find.call_args.kwargs["contributor"] == book.named("Eve").account
+    assert page.relayer.relayer.client.history.find.call_args.kwargs["contributor"] == book.named("Eve").account
 
 
 async def test_one_phone_does_not_block_the_uploads_of_its_class(page: Page, monkeypatch: pytest.MonkeyPatch) -> None:

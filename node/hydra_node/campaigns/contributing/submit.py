@@ -1,9 +1,7 @@
 """Deliver prepared data to a campaign and claim its pay, with a commit-reveal scheme. Start at `Submitter.contribute`.
 
-Of two equal items, validators pay for the one that was announced first. If a contributor simply published its data,
-somebody could copy it and get ahead. So the contributor first *commits*: it posts only a salted hash, with a deposit
-called the *bond*. Once that transaction is final, it *reveals* the data's CID, and serves the data until validators
-hold it.
+`campaigns.stages` explains the scheme, and decides each next step. This module takes those steps with the contributor's
+own wallet, and serves the data until validators hold it.
 
 Every step follows from the chain and from a `CommitmentOpening`, so rerunning an interrupted submission resumes it. The
 salt is derived from the wallet and the data, so that also works on another machine.
@@ -13,7 +11,7 @@ import asyncio
 import hashlib
 import logging
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,6 +20,7 @@ from eth_abi.abi import encode
 from eth_utils.crypto import keccak
 
 from hydra_node.campaigns.contributing.admission import Admission, find_admission
+from hydra_node.campaigns.stages import Stage, Step, progress, progress_of, read_facts
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job, Result
@@ -41,7 +40,7 @@ from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
-from hydra_node.protocol.campaigns.budget_queue import expire_overdue, intake_of, is_queued, reveal_deadline
+from hydra_node.protocol.campaigns.budget_queue import expire_overdue, intake_of, reveal_deadline
 from hydra_node.protocol.campaigns.custody import wait_until_held
 from hydra_node.protocol.campaigns.documents import campaign_terms, download_scores
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
@@ -189,8 +188,8 @@ class Submitter:
             JobEndedError: No validators accepted the campaign.
             NotRevealedError: The submission was withdrawn, or not revealed in time.
         """
-        submission, opening = await self._store_and_commit(prepared)
-        submission = await self._deliver(submission, opening)
+        commit, opening = await self._store_and_commit(prepared)
+        submission = await self._reveal(commit, opening) if await self._needs_reveal(commit) else commit.submission_id
         if wait:
             await self._collect(submission)
         else:
@@ -204,20 +203,19 @@ class Submitter:
             NotRevealedError: The data can no longer be revealed, or only by the machine that has submitted it.
         """
         await asyncio.to_thread(self._client.history.refresh)
-        if not self._is_revealed(submission):
-            await self._require_revealable(submission)
-            (committed,) = self._find(events.Committed, submission_id=submission)
+        (commit,) = self._find(events.Committed, submission_id=submission)
+        if await self._needs_reveal(commit) or commit.contributor != self._client.address:
             stored = await asyncio.to_thread(_stored_openings, self._secrets, f"job-{self._campaign}-")
-            opening = next((each for each in stored if each.commitment == committed.commitment), None)
+            opening = next((each for each in stored if each.commitment == commit.commitment), None)
             if opening is None:
                 raise NotRevealedError(
                     f"submission {submission} was not made from {self._host.directory}",
                     remedy="submit the same data again, which resumes it at no further cost",
                 )
-            submission = await self._deliver(submission, opening)
+            submission = await self._reveal(commit, opening)
         return await self._collect(submission)
 
-    async def _store_and_commit(self, prepared: PreparedSubmission) -> tuple[int, CommitmentOpening]:
+    async def _store_and_commit(self, prepared: PreparedSubmission) -> tuple[events.Committed, CommitmentOpening]:
         await wait_for_committee(self._client, self._campaign, self._report)
         # Everything that the reveal needs is on disk before the bond is at stake.
         opening = await asyncio.to_thread(self._derive_opening, prepared)
@@ -230,11 +228,6 @@ class Submitter:
         await asyncio.to_thread(self._secrets.put, self._name(opening), asdict(opening))
         return await self._commit(opening, prepared.admission), opening
 
-    async def _deliver(self, submission: int, opening: CommitmentOpening) -> int:
-        if not self._is_revealed(submission):
-            submission = await self._reveal(submission, opening)
-        return submission
-
     async def _collect(self, submission: int) -> Scored:
         outcome = await self.outcome(submission)
         if outcome.amount_wei:
@@ -242,9 +235,6 @@ class Submitter:
             text = f"{self._client.currency.format(paid)} claimed" if paid else "already claimed"
             self._report(TokensMoved(text, Topic.CLAIMED, paid, job=self._campaign))
         return outcome
-
-    def _is_revealed(self, submission: int) -> bool:
-        return bool(self._find(events.Revealed, submission_id=submission, contributor=self._client.address))
 
     async def policy(self) -> CampaignPolicy:
         """Download the policy that says what the campaign collects. See `fetch_policy` for the errors."""
@@ -279,95 +269,86 @@ class Submitter:
             opening = new_opening(client, self._campaign, client.address, revealed, salt)
             committed = self._commit_event(opening)
             # A submission that was withdrawn or not revealed in time cannot be revived, so it gets the next salt.
-            if committed is None or is_queued(client.history, committed):
+            if committed is None or not progress_of(client.history, committed).stage.is_lost:
                 return opening
             earlier_attempts += 1
 
     def _name(self, opening: CommitmentOpening) -> str:
         return f"job-{self._campaign}-{opening.commitment.hex()[:32]}"
 
-    async def _commit(self, opening: CommitmentOpening, admission: Admission | None) -> int:
+    async def _commit(self, opening: CommitmentOpening, admission: Admission | None) -> events.Committed:
         client, campaign = self._client, self._campaign
-        submission = await self._find_submission(opening)
-        topic = Topic.SUBMISSION_COMMITTED if submission is None else Topic.RESUMED
-        if submission is None:
+        await asyncio.to_thread(client.history.refresh)
+        earlier = self._commit_event(opening)
+        topic = Topic.SUBMISSION_COMMITTED if earlier is None else Topic.RESUMED
+        if earlier is None:
             await asyncio.to_thread(expire_overdue, client, campaign)
             admission = admission or find_admission(client.history, campaign, client.address)
             lot = admission.lot(opening.commitment, opening.item_count)
-            submission = await asyncio.to_thread(actions.commit_submission, client, campaign, lot)
-        else:
-            await self._require_revealable(submission)
+            await asyncio.to_thread(actions.commit_submission, client, campaign, lot)
         # An endpoint may serve a receipt before its logs.
         committed = await lifecycle.wait_for(client, campaign, lambda _: self._commit_event(opening), "the commitment")
-        fee = committed.fee
+        submission, fee = committed.submission_id, committed.fee
         count = pluralize(opening.item_count, "item")
         cost = client.about_money(f", fee {client.currency.format(fee)}")
         text = f"submission {submission} {topic}: {count}{cost}"
         details = {"cid": opening.cid, "items": opening.item_count, "fee_wei": fee}
         self._report(Notice(text, topic, submission=submission, details=details))
-        return submission
+        return committed
 
-    def _commit_event(self, opening: CommitmentOpening, *, final: bool = False) -> events.Committed | None:
+    def _commit_event(self, opening: CommitmentOpening) -> events.Committed | None:
         """Return the event of this wallet's commitment. Another account may have posted the same hash."""
-        commits = self._find(events.Committed, final=final, contributor=self._client.address, job_id=self._campaign)
+        commits = self._find(events.Committed, contributor=self._client.address, job_id=self._campaign)
         return next((each for each in commits if each.commitment == opening.commitment), None)
 
-    async def _find_submission(self, opening: CommitmentOpening) -> int | None:
-        await asyncio.to_thread(self._client.history.refresh)
-        committed = self._commit_event(opening)
-        return committed.submission_id if committed else None
+    async def _needs_reveal(self, commit: events.Committed) -> bool:
+        """Return whether a submission has yet to be revealed. Raises NotRevealedError if it has lost its place."""
+        facts = read_facts(self._client.history, self._campaign, commit)
+        if not facts.is_revealed:  # the deadline may have passed since the last poll
+            facts = replace(facts, now=await asyncio.to_thread(chain_time, self._client.rpc))
+        stage = progress(facts).stage
+        if stage is Stage.REVOKED:
+            raise NotRevealedError(f"submission {commit.submission_id} was revoked")
+        if stage is Stage.MISSED:
+            ended = f"submission {commit.submission_id} had to be revealed before {format_timestamp(facts.deadline)}"
+            raise NotRevealedError(f"{ended}: {self._describe_penalty()}", remedy="submit the data again")
+        return stage is Stage.COMMITTED
 
-    async def _wait_for_finality(self, opening: CommitmentOpening, deadline: int) -> int:
-        """Wait until the commitment is final, and return its ID. Until then, a reorg can renumber or drop it."""
+    async def _wait_for_finality(self, opening: CommitmentOpening, deadline: int) -> events.Committed:
+        """Wait until the commitment is final, and return its event. Until then, a reorg can renumber or drop it."""
+        history = self._client.history
 
         def when_final(_job: Job) -> events.Committed | None:
-            if self._client.history.now >= deadline and self._commit_event(opening) is None:
+            is_late, commit = history.now >= deadline, self._commit_event(opening)
+            if is_late and commit is None:
                 raise NotRevealedError("a reorg has undone the commitment", remedy="submit the data again")
-            return self._commit_event(opening, final=True)
+            return commit if commit and progress_of(history, commit).step is not Step.AWAIT_FINALITY else None
 
-        committed = await lifecycle.wait_for(self._client, self._campaign, when_final, "the commitment was final")
-        return committed.submission_id
+        return await lifecycle.wait_for(self._client, self._campaign, when_final, "the commitment was final")
 
-    def _deadline(self, submission: int) -> int:
-        history = self._client.history
-        committed = history.latest(events.Committed, submission_id=submission)
-        if committed is None:  # a reorg has just removed it, and it may return
-            return history.now + lifecycle.job_state(history, self._campaign).window
-        return reveal_deadline(history, committed)
-
-    async def _reveal(self, submission: int, opening: CommitmentOpening) -> int:
+    async def _reveal(self, commit: events.Committed, opening: CommitmentOpening) -> int:
         """Reveal a submission once its commitment is final, and return its final ID."""
-        deadline = self._deadline(submission)
+        submission, deadline = commit.submission_id, reveal_deadline(self._client.history, commit)
         again = f"rerun this command before {format_timestamp(deadline)}, or {self._describe_penalty()}"
         text = f"keep this running until validators hold the data; if it stops, {again}"
         self._report(Notice(text, Topic.REVEAL_DUE, submission=submission, details={"reveal_until_at": deadline}))
         text = f"to reveal submission {submission}, {again}"
         with report_if_canceled(self._report, Notice(text, Topic.INTERRUPTED, submission=submission)):
-            submission = await self._wait_for_finality(opening, deadline)
-            await self._require_revealable(submission)
-            await asyncio.to_thread(self._send_reveal, submission, opening)
-        text = f"submission {submission} revealed as {opening.cid}"
-        self._report(Notice(text, Topic.SUBMISSION_REVEALED, submission=submission))
-        return submission
+            commit = await self._wait_for_finality(opening, deadline)
+            if await self._needs_reveal(commit):
+                await asyncio.to_thread(self._send_reveal, commit, opening)
+        text = f"submission {commit.submission_id} revealed as {opening.cid}"
+        self._report(Notice(text, Topic.SUBMISSION_REVEALED, submission=commit.submission_id))
+        return commit.submission_id
 
-    def _send_reveal(self, submission: int, opening: CommitmentOpening) -> None:
+    def _send_reveal(self, commit: events.Committed, opening: CommitmentOpening) -> None:
         try:
-            opening.reveal(self._client, submission)
+            opening.reveal(self._client, commit.submission_id)
         except RevertedError:
             self._client.history.refresh()
-            if not self._is_revealed(submission):  # otherwise the wallet's node was first
+            # The wallet's node may have been first.
+            if not self._find(events.Revealed, submission_id=commit.submission_id, contributor=self._client.address):
                 raise
-
-    async def _require_revealable(self, submission: int) -> None:
-        """Raise NotRevealedError unless the submission is revealed or still can be."""
-        if self._find(events.Revoked, submission_id=submission, deferred=False):
-            raise NotRevealedError(f"submission {submission} was revoked")
-        if self._find(events.Revealed, submission_id=submission):
-            return
-        end = self._deadline(submission)
-        if await asyncio.to_thread(chain_time, self._client.rpc) >= end:
-            ended = f"submission {submission} had to be revealed before {format_timestamp(end)}"
-            raise NotRevealedError(f"{ended}: {self._describe_penalty()}", remedy="submit the data again")
 
     def _describe_penalty(self) -> str:
         bond = campaign_terms(self._client.history, self._campaign).bond
@@ -483,8 +464,8 @@ def reveal_due_submissions(host: Host, client: ChainClient, campaign: int, after
         each.commitment: each.submission_id
         for each in intake_of(history, campaign).unrevealed.values()
         if each.payer == client.address
-        and each.timestamp + after * window <= history.now < reveal_deadline(history, each)
-        and history.latest(events.Committed, final=True, submission_id=each.submission_id) == each
+        and each.timestamp + after * window <= history.now
+        and progress_of(history, each).step is Step.REVEAL
     }
     if not due:
         return

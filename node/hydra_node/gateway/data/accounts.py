@@ -10,13 +10,14 @@ from typing import Annotated, Any
 import msgspec
 from aiohttp import web
 
+from hydra_node.campaigns.stages import Stage, progress_of
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.bindings.events import Committed, Revoked
 from hydra_node.chain.contracts.forwarder import TokenMove
 from hydra_node.gateway.data.budget import BudgetedRelayer
 from hydra_node.gateway.data.campaigns import MAX_WORKERS
 from hydra_node.gateway.data.moves import PayMover
-from hydra_node.gateway.data.relayer import RelayStage, describe_result, stage_after
+from hydra_node.gateway.data.relayer import describe_result
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.claims import claimed_by, claimed_for_data, final_result
 from hydra_node.web.cache import DocumentCache
@@ -90,7 +91,7 @@ class AccountApi:
     def _status(self, commit: Committed) -> dict[str, Any]:
         """Return what `Relayer.status` does, for a submission that only the chain knows."""
         history, campaign = self._client.history, commit.job_id
-        stage = stage_after(history, commit)
+        stage = progress_of(history, commit).stage
         claimed = claimed_by(history, campaign, commit.contributor)
         status: dict[str, Any] = {
             "stage": stage,
@@ -99,7 +100,7 @@ class AccountApi:
             "claimed_wei": str(claimed),  # which is known even after the last peer has dropped the scores
             "currency": msgspec.to_builtins(self._client.currency),
         }
-        result = final_result(history, campaign) if stage is RelayStage.SCORED else None
+        result = final_result(history, campaign) if stage is Stage.SCORED else None
         if result and (scores := self._documents.load(download_scores, result.evidence_cid).value):
             status |= describe_result(history, scores, commit)
             status["paid"] = claimed > 0 or status["amount_wei"] == "0"

@@ -18,17 +18,20 @@ from hydra_node.campaigns.contributing.admission import (
     find_admission,
     redemption_message,
 )
+from hydra_node.campaigns.stages import Stage
 from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.events import BondSettled, Committed, Invited
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.tx import state_prices
 from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.wallet.signatures import recover_typed_data_signer
 from hydra_node.datasets import items
 from hydra_node.gateway.data import delegation
-from hydra_node.gateway.data.relayer import DAY_SECONDS, RelayedSubmission, Relayer, RelayStage
+from hydra_node.gateway.data.relayer import DAY_SECONDS, RelayedSubmission, Relayer
 from hydra_node.gateway.data.uploads import RelayRefusedError
+from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.budget_queue import free_items, intake_of
 from hydra_node.protocol.claims import claimed_by
@@ -52,7 +55,7 @@ limit, one visitor could fill the campaign by submitting and withdrawing again a
 """
 SUBMISSION_GAS = 950_000
 """The gas that the budget allows for one submission: approval, commitment, reveal, claim and return of the bond."""
-_UNFINISHED = (RelayStage.QUEUED, RelayStage.COMMITTED, RelayStage.REVEALED)
+_UNFINISHED = (Stage.QUEUED, Stage.COMMITTED, Stage.REVEALED)
 
 
 class ResourceAmounts(NamedTuple):
@@ -169,7 +172,11 @@ class BudgetedRelayer(Relayer):
         rewards = {each: lifecycle.job_state(self._history, each).reward for each in allowed}
         return sorted(rewards, key=lambda each: (rewards[each], each), reverse=True)[:MAX_CAMPAIGNS]
 
-    def _observe(self, submission: RelayedSubmission, stage: RelayStage) -> None:
+    def _urgency(self) -> Urgency:
+        """Poll the chain often while a campaign takes data, since browsers show how much time and room is left."""
+        return Urgency.WORKING if self.open_campaigns() else Urgency.IDLE
+
+    def _observe(self, submission: RelayedSubmission, stage: Stage) -> None:
         self._charges[submission.id] = self._charge(submission, stage)
 
     def _forget(self, key: str) -> None:
@@ -181,7 +188,7 @@ class BudgetedRelayer(Relayer):
         commits = self._history.find(Committed, contributor=account)
         campaigns = {each.job_id for each in commits if each.payer == self.client.address}
         if any(each.payer != self.client.address for each in commits):  # anybody may send a signed commitment first
-            campaigns |= {each.campaign for each in self.submissions.values() if each.account == account}
+            campaigns |= {each.campaign for each in list(self.submissions.values()) if each.account == account}
         return sum(claimed_by(self._history, campaign, account) for campaign in campaigns)
 
     # Gas for transactions that belong to no submission. Amounts are in wei of ether.
@@ -249,7 +256,7 @@ class BudgetedRelayer(Relayer):
         Raises:
             HydraError: The items are invalid, the campaign does not take them, or the budget is used up.
         """
-        new, payload = self._pack(campaign, self.policy(campaign), found, account)
+        new, payload = self.pack(campaign, self.policy(campaign), found, account)
         link_key = self._link_key(campaign, account, redemption)
         admission = find_admission(self._history, campaign, account, link_key, policy=self.policy(campaign))
         lot = admission.lot(new.commitment, new.item_count)
@@ -280,7 +287,16 @@ class BudgetedRelayer(Relayer):
             new = self._admit(new)
             if self.client.submissions.nonces(new.account) != draft.authorization["message"]["nonce"]:
                 raise RelayRefusedError("the signature is out of date", remedy="submit again")
-            self._keep(new, draft.payload)
+            # Deleting the submission would later delete the operator's own copy too.
+            if new.cid not in self._by_cid and self._host.store.is_pinned(Cid.parse(new.cid)):
+                raise RelayRefusedError("the gateway already holds these items")
+            self.keep(new, draft.payload)
+
+    def _find_repeated(self, new: RelayedSubmission) -> RelayedSubmission | None:
+        """Return the same account's earlier submission of these items. Other people may give the same answers."""
+        same = self._by_cid.get(new.cid, ())
+        own = (each for each in same if (each.campaign, each.account) == (new.campaign, new.account))
+        return next((each for each in own if not self.progress(each).stage.is_lost), None)
 
     def _link_key(self, campaign: int, account: str, redemption: bytes) -> str:
         if not redemption:
@@ -294,7 +310,7 @@ class BudgetedRelayer(Relayer):
         """Check that the campaign, the budget and the wallet allow a submission, and return it with its costs."""
         if not self._is_open(new.campaign):
             raise RelayRefusedError(f"campaign {new.campaign} has closed")
-        queued = self._queued()
+        queued = self.queued()
         if any(each.account == new.account for each in queued):  # both signatures would have the same nonce
             raise RelayRefusedError("your last submission is still being sent", remedy="try again in a moment")
         in_use = {each.invitation for each in queued if each.campaign == new.campaign} - {ZERO_ADDRESS}
@@ -302,17 +318,13 @@ class BudgetedRelayer(Relayer):
             raise RelayRefusedError("the invitation is being used by another account")
         return self._with_costs(new)
 
-    def _queued(self) -> list[RelayedSubmission]:
-        active = filter(None, map(self.submissions.get, list(self._active)))
-        return [each for each in active if self._stage(each) is RelayStage.QUEUED]
-
     def _with_costs(self, new: RelayedSubmission) -> RelayedSubmission:
         """Return a submission with its fee and gas, or raise RelayRefusedError if the gateway would not pay those."""
-        queued = self._queued()
+        queued = self.queued()
         fee = self._max_fee(new, [each for each in queued if each.campaign == new.campaign])
         gas = state_prices.recent(self.client.rpc).scale(SUBMISSION_GAS)
         new = replace(new, max_fee=fee, gas=gas * market_fees(self.client.rpc).limit)
-        self._require_funds(self._charge(new, RelayStage.QUEUED), self._deposits([*queued, new]))
+        self._require_funds(self._charge(new, Stage.QUEUED), self._deposits([*queued, new]))
         return new
 
     def _require_funds(self, new: BudgetCharge, deposits: int = 0) -> None:
@@ -353,11 +365,11 @@ class BudgetedRelayer(Relayer):
         Those whose commitments have failed count too. They take the disk, and their sender can make them fail.
         """
         invited = self._history.latest(Invited, job_id=new.campaign, invitation=new.invitation)
-        same_invitation = (each for each in self.submissions.values() if each.invitation == new.invitation)
+        same_invitation = (each for each in list(self.submissions.values()) if each.invitation == new.invitation)
         sent = sum(each.item_count for each in same_invitation if each.campaign == new.campaign)
         return invited is not None and sent + new.item_count > INVITATION_FILLS * invited.max_items
 
-    def _charge(self, each: RelayedSubmission, stage: RelayStage) -> BudgetCharge:
+    def _charge(self, each: RelayedSubmission, stage: Stage) -> BudgetCharge:
         """Return what a submission in this stage counts against the budget now."""
         event = self._commit_event(each)
         settled = self._events(BondSettled, each)

@@ -7,7 +7,7 @@ import asyncio
 import json
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
-from typing import IO, Annotated, Any
+from typing import IO, Annotated, Any, Protocol
 
 import msgspec
 from aiohttp import web
@@ -46,6 +46,20 @@ class _PromptsQuery(msgspec.Struct):
     count: Annotated[int, msgspec.Meta(ge=1, le=MAX_PROMPTS)] = 5
 
 
+class Catalog(Protocol):
+    """What a page offers, by number: campaigns on a public gateway, and collections on a host. See `Relayer`."""
+
+    def open_campaigns(self) -> dict[int, CampaignPolicy]: ...
+
+    def policy(self, number: int, /) -> CampaignPolicy: ...
+
+    def campaign_of(self, number: int, /) -> int: ...
+
+    async def prompts(self, number: int, policy: CampaignPolicy, /) -> Prompts | None: ...
+
+    async def counts(self, number: int, account: str, prompts: Prompts, /) -> bytes: ...
+
+
 class CampaignApi(ABC):
     """The base class of the HTTP routes with which the gateway's page lists campaigns and submits data.
 
@@ -53,11 +67,13 @@ class CampaignApi(ABC):
     `PublicDataApi` for anonymous visitors, and `PeopleDataApi` for the people of a hosted network.
 
     Args:
-        relayer: Knows the open campaigns, and submits the uploads to them.
+        relayer: Follows the campaigns on the chain, and submits the uploads to them.
+        catalog: Knows what the page offers.
     """
 
-    def __init__(self, relayer: Relayer) -> None:
+    def __init__(self, relayer: Relayer, catalog: Catalog) -> None:
         self._relayer = relayer
+        self._catalog = catalog
         self._workers = asyncio.Semaphore(MAX_WORKERS)
         self._readers = asyncio.Semaphore(MAX_WORKERS)  # apart, so that no poll is ever ahead of an upload
         self._withdrawing = asyncio.Lock()  # apart too, because a withdrawal waits for a block
@@ -102,7 +118,7 @@ class CampaignApi(ABC):
             return await self._upload(request)
 
     async def _campaigns(self, _request: web.Request) -> web.StreamResponse:
-        campaigns = [self._describe(*each) for each in self._relayer.open_campaigns().items()]
+        campaigns = [self._describe(*each) for each in self._catalog.open_campaigns().items()]
         return web.json_response({"chain": self._describe_chain(), "campaigns": campaigns})
 
     def _describe_chain(self) -> dict[str, Any]:
@@ -115,7 +131,7 @@ class CampaignApi(ABC):
 
     def _describe(self, number: int, policy: CampaignPolicy) -> dict[str, Any]:
         history = self._relayer.client.history
-        campaign = self._relayer.campaign_of(number)
+        campaign = self._catalog.campaign_of(number)
         job = job_state(history, campaign)
         return {
             "title": policy.title,
@@ -141,13 +157,13 @@ class CampaignApi(ABC):
         }
 
     async def _examples(self, request: web.Request) -> web.StreamResponse:
-        return web.json_response(self._relayer.examples(self._relayer.policy(int(request.match_info["campaign"]))))
+        return web.json_response(self._relayer.examples(self._catalog.policy(int(request.match_info["campaign"]))))
 
     async def _prompts(self, request: web.Request) -> web.StreamResponse:
         """Return the prompts that are most needed, except those that the body lists; null while they are loading."""
         count = parse_query(request, _PromptsQuery).count
         campaign = int(request.match_info["campaign"])
-        policy = self._relayer.policy(campaign)
+        policy = self._catalog.policy(campaign)
         passed = await _read_list(request, set[Annotated[int, msgspec.Meta(ge=0, lt=2**31)]])
 
         def choose(prompts: Prompts, counts: bytes, place: PromptAssignment) -> list[dict[str, Any]]:
@@ -162,10 +178,10 @@ class CampaignApi(ABC):
 
         async with self._readers:
             account, place = await asyncio.to_thread(self._reader, request, campaign)
-        prompts = await self._relayer.prompts(campaign, policy)
+        prompts = await self._catalog.prompts(campaign, policy)
         if prompts is None:
             return web.json_response(None)
-        counts = await self._relayer.counts(campaign, account, prompts)
+        counts = await self._catalog.counts(campaign, account, prompts)
         async with self._readers:
             return web.json_response(await asyncio.to_thread(choose, prompts, counts, place))
 
@@ -176,7 +192,7 @@ class CampaignApi(ABC):
         check the indices of those that it sends.
         """
         campaign = int(request.match_info["campaign"])
-        prompts = await self._relayer.prompts(campaign, self._relayer.policy(campaign))
+        prompts = await self._catalog.prompts(campaign, self._catalog.policy(campaign))
         if prompts is None:
             raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
         hashes = await _read_list(request, list[str])
@@ -188,7 +204,7 @@ class CampaignApi(ABC):
         self, campaign: int, policy: CampaignPolicy, body: bytearray, *, keep_personal_data: bool
     ) -> list[items.Item]:
         """Return the items of an upload, or else end the request with a list of the personal data in them."""
-        prompts = await self._relayer.prompts(campaign, policy)
+        prompts = await self._catalog.prompts(campaign, policy)
         if policy.prompts is not None and prompts is None:  # they are loading, as after a restart
             raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
         rows = await asyncio.to_thread(uploads.parse, policy, body)

@@ -1,8 +1,9 @@
 """Submit browsers' data to campaigns at the gateway's expense, even after the contributor has closed the page.
 
 A submission takes several transactions: a commitment to its hash, the reveal of its CID, and the claim of its pay. Its
-record is on disk before the contributor gets an answer, and never changes. Each next step follows from the chain's
-events and is idempotent, so a crash loses nothing. The node's own background tasks get the bonds back.
+record is on disk before the contributor gets an answer, and never changes. `campaigns.stages` derives each next
+step from the chain's events, and each is idempotent, so a crash loses nothing. The node's own background tasks get the
+bonds back.
 
 A long campaign leaves thousands of records that only wait for its end. Each poll of the chain therefore examines only
 the *active* records: those that are not revealed yet, and a few of the others in rotation. The rotation eventually
@@ -15,21 +16,21 @@ import contextlib
 import logging
 import secrets
 import threading
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, dataclass
-from enum import StrEnum, auto
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Protocol, Self
 
 from hydra_node.campaigns.contributing.admission import revoke_authorization
 from hydra_node.campaigns.contributing.submit import CommitmentOpening, new_opening, prepare_items
+from hydra_node.campaigns.stages import Progress, Stage, Step, progress, progress_of, read_facts
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.base import ContractEvent
-from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
+from hydra_node.chain.bindings.events import Committed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Lot
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.base import require_sender
@@ -53,7 +54,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.access import has_private_reference
-from hydra_node.protocol.campaigns.budget_queue import expire_overdue, is_queued
+from hydra_node.protocol.campaigns.budget_queue import expire_overdue
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, campaign_terms, download_policy, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompt_assignment import fetch_answer_counts
@@ -86,35 +87,8 @@ REVOKE_GAS = 200_000
 """The gas limit of a withdrawal for a visitor, which is capped like `COMMIT_GAS`."""
 
 
-class RelayStage(StrEnum):
-    """How far a submission that the gateway has taken from a browser has come on the chain.
-
-    It normally passes through the first four stages: it is stored at the gateway, its hash is committed, its CID is
-    revealed, and validators score it. The other stages end it early.
-    """
-
-    QUEUED = auto()
-    COMMITTED = auto()
-    REVEALED = auto()
-    SCORED = auto()
-    FAILED = auto()  # it was never committed
-    MISSED = auto()  # it was not revealed in time
-    REVOKED = auto()
-    UNSCORED = auto()  # the campaign ended without a result
-
-
-_LOST = (RelayStage.FAILED, RelayStage.MISSED, RelayStage.REVOKED)  # the same items may then be submitted again
-
-
-def stage_after(history: EventStore, commit: Committed) -> RelayStage:
-    """Return how far a submission has come since the event with which it was committed on the chain."""
-    if history.find(Revoked, submission_id=commit.submission_id, deferred=False):
-        return RelayStage.REVOKED
-    if not history.find(Revealed, submission_id=commit.submission_id):
-        return RelayStage.COMMITTED if is_queued(history, commit) else RelayStage.MISSED
-    if final_result(history, commit.job_id):
-        return RelayStage.SCORED
-    return RelayStage.UNSCORED if lifecycle.job_state(history, commit.job_id).ended_at else RelayStage.REVEALED
+Steps = dict[str, Callable[[], None]]
+"""Blocking actions that are due, such as reveals and claims, by name. Actions with the same name never overlap."""
 
 
 def describe_result(history: EventStore, scores: Scores, commit: Committed) -> dict[str, Any]:
@@ -181,30 +155,48 @@ class RelayedSubmission(CommitmentOpening):
         )
 
 
+class Custodian(Protocol):
+    """Acts for contributors whose keys and data a host keeps, and who therefore tell a `Relayer` nothing themselves."""
+
+    def sign(self, submission: RelayedSubmission) -> bytes:
+        """Return the contributor's signature of a submission that is about to be committed."""
+
+    def has_withdrawn(self, submission: RelayedSubmission) -> bool:
+        """Return whether the contributor has taken a submission back, whether or not the chain knows that."""
+
+    def due_steps(self) -> Steps:
+        """Return the custodian's own actions that are due. The relayer asks after each poll, and runs them."""
+
+
 class Relayer:
     """Takes browsers' submissions through a campaign: it commits, reveals and serves them, and claims their pay.
 
-    This base class stores the submissions and sends their transactions while `running`. A subclass decides which ones
-    to accept: `BudgetedRelayer` on a public gateway, and `PeopleRelayer` on a host's page.
+    It stores the submissions that it is told to `keep`, and sends their transactions while `running`. Others decide
+    which ones to accept: the subclass `BudgetedRelayer` on a public gateway, and `PeopleRelayer` on a host's page.
 
     Args:
         host: The node that serves the data to validators and sponsors.
         client: Chain client with the wallet that pays the fees, bonds and gas.
+        custodian: Acts for the contributors. Without one, each submission must come with its signature.
+        concurrency: How many commitments, and how many other transactions, may wait for a block at once.
 
     Attributes:
         submissions: The stored submissions, by their secret ID.
         now: The chain time as of the latest poll.
     """
 
-    CONCURRENCY = 32
-    """How many commitments, and how many other transactions, the relayer may have waiting for a block at once."""
-
-    def __init__(self, host: Host, client: ChainClient) -> None:
+    def __init__(
+        self, host: Host, client: ChainClient, custodian: Custodian | None = None, concurrency: int = 32
+    ) -> None:
         self.client = client
         self._history = client.history
         self._host = host
         self._store = SecretStore(records_folder(host, client, "relayed"))
-        self.submissions: dict[str, RelayedSubmission] = {}
+        self._custodian = custodian
+        self._concurrency = concurrency
+        self.submissions: dict[str, RelayedSubmission] = {}  # other threads add to it, so iterate over a copy
+        self._by_commitment: dict[bytes, RelayedSubmission] = {}
+        self._by_cid: dict[str, tuple[RelayedSubmission, ...]] = {}
         self._policies = DocumentCache(host.ipfs)
         self._results = DocumentCache(host.ipfs)  # apart, so that strangers' unavailable policies delay no pay
         self._references = DocumentCache(host.ipfs)  # apart, because they are large
@@ -214,7 +206,7 @@ class Relayer:
         self._commit_errors: dict[str, str] = {}  # by ID
         self._erased: set[str] = set()  # the IDs of the submissions whose data has been deleted
         self._active: set[str] = set()
-        self._next_turn = 0  # the position among `submissions` of the next one to revisit
+        self._rotation = deque[str]()  # the IDs, in the order in which they are revisited
         self._unpaid = defaultdict[int, set[str]](set)  # the accounts, by campaign
         self._pay_errors: dict[tuple[int, str], str] = {}  # by campaign and account
         self._terms = partial(campaign_terms, client.history)
@@ -300,7 +292,7 @@ class Relayer:
 
     def status(self, submission: RelayedSubmission) -> dict[str, Any]:
         """Describe a submission as JSON for the page: its stage and, once it is scored, its scores and its pay."""
-        stage = self._stage(submission)
+        stage = self.progress(submission).stage
         pay_error = self._pay_errors.get((submission.campaign, submission.account), "")
         status: dict[str, Any] = {
             "stage": stage,
@@ -310,11 +302,26 @@ class Relayer:
         }
         result = self._result(submission.campaign)
         commit = self._commit_event(submission)
-        if stage is RelayStage.SCORED and result and commit:
+        if stage is Stage.SCORED and result and commit:
             status |= describe_result(self._history, result[0], commit)
             status["currency"] = asdict(self.client.currency)
             status["paid"] = not self.will_claim(submission.campaign, submission.account)
         return status
+
+    def progress(self, submission: RelayedSubmission) -> Progress:
+        """Return a stored submission's stage and next step."""
+        facts = read_facts(self._history, submission.campaign, self._commit_event(submission))
+        is_withdrawn = self._custodian is not None and self._custodian.has_withdrawn(submission)
+        return progress(replace(facts, is_refused=submission.id in self._commit_errors, is_withdrawn=is_withdrawn))
+
+    def with_commitment(self, commitment: bytes) -> RelayedSubmission | None:
+        """Return the stored submission that is announced under this hash, if there is one."""
+        return self._by_commitment.get(commitment)
+
+    def queued(self) -> list[RelayedSubmission]:
+        """Return the stored submissions that wait for their commitments."""
+        active = filter(None, map(self.submissions.get, list(self._active)))
+        return [each for each in active if self.progress(each).stage is Stage.QUEUED]
 
     def _offered(self, campaigns: list[int]) -> list[int]:
         """Return those of the open campaigns that the page offers, in its order. By default, the newest is first."""
@@ -325,14 +332,11 @@ class Relayer:
         is_active = job.state == State.ACTIVE and not job.canceled_at
         return is_active and self.open_seconds(campaign) > 0
 
-    def _commit_event(self, each: RelayedSubmission, *, final: bool = False) -> Committed | None:
-        """Return the event with which a submission was committed on the chain, if any.
-
-        With `final`, only a finalized one counts.
-        """
+    def _commit_event(self, each: RelayedSubmission) -> Committed | None:
+        """Return the event with which a submission was committed on the chain, if any."""
         # Anyone may send the signed commitment first, or copy it under another name.
         events = self._history.find(
-            Committed, final=final, job_id=each.campaign, contributor=each.account, commitment=each.commitment
+            Committed, job_id=each.campaign, contributor=each.account, commitment=each.commitment
         )
         # The contributor can also commit a decoy, which must not hide the one that holds the gateway's bond.
         return min(events, key=lambda event: event.payer != self.client.address, default=None)
@@ -345,26 +349,22 @@ class Relayer:
     def _events[E: ContractEvent](self, kind: type[E], submission: RelayedSubmission) -> list[E]:
         return self._history.find(kind, submission_id=self._number(submission))
 
-    def _stage(self, submission: RelayedSubmission) -> RelayStage:
-        if committed := self._commit_event(submission):
-            return stage_after(self._history, committed)
-        job = lifecycle.job_state(self._history, submission.campaign)
-        is_late = job.ended_at or self.now >= job.work_end
-        return RelayStage.FAILED if is_late or submission.id in self._commit_errors else RelayStage.QUEUED
-
     def _result(self, campaign: int) -> tuple[Scores, RewardTree | None] | None:
         result = final_result(self._history, campaign)
         return self._results.load(_read_result, campaign, result.evidence_cid, result.root).value if result else None
 
     # Admission. These methods block.
 
-    def _pack(
-        self, campaign: int, policy: CampaignPolicy, found: Sequence[items.Item], account: str
+    def pack(
+        self, campaign: int, policy: CampaignPolicy, found: Sequence[items.Item], account: str, salt: bytes = b""
     ) -> tuple[RelayedSubmission, bytes]:
-        """Validate items, and return their submission and its payload, without storing either. Raises HydraError."""
+        """Validate items, and return their submission and its payload, without storing either. Raises HydraError.
+
+        The commitment gets a random salt unless one is given.
+        """
         prepared = prepare_items(policy, found, "the submission")
         revealed = prepared.reveal_args(str(unixfs.cid_of(prepared.payload)))
-        opening = new_opening(self.client, campaign, account, revealed, SecretStore.new_salt())
+        opening = new_opening(self.client, campaign, account, revealed, salt or SecretStore.new_salt())
         submission = RelayedSubmission(
             **asdict(opening),
             id=secrets.token_hex(16),
@@ -375,32 +375,53 @@ class Relayer:
         )
         return submission, prepared.payload
 
-    def _keep(self, new: RelayedSubmission, payload: bytes) -> None:
-        """Store a submission on disk, and queue its commitment.
+    def keep(self, new: RelayedSubmission, payload: bytes) -> None:
+        """Store a submission and its payload on disk, and queue its commitment."""
+        with self._admission:
+            # The data comes first. After a crash in between, a record without its data would be committed, and lose
+            # its bond.
+            self._host.ipfs.add(payload)
+            self._store.put(new.id, asdict(new))
+            self._observe(new, Stage.QUEUED)
+            self._add(new)
 
-        The caller holds `_admission`. Raises RelayRefusedError.
+    def release(self, unneeded: Sequence[RelayedSubmission]) -> None:
+        """Delete this node's copy of some submissions' data, unless another live submission has the same.
+
+        Deleting from the block store reads all of its pins, so pass many submissions at once.
         """
-        # Deleting the submission would later delete the operator's own copy too.
-        if self._holds_own_copy(new.cid):
-            raise RelayRefusedError("the gateway already holds these items")
-        # The data comes first. After a crash in between, a record without its data would be committed, and lose its
-        # bond.
-        self._host.ipfs.add(payload)
-        self._store.put(new.id, asdict(new))
-        self.submissions = self.submissions | {new.id: new}  # other threads iterate without the lock
-        self._observe(new, RelayStage.QUEUED)
-        self._add(new)
+        with self._admission:
+            keys = {each.id for each in unneeded}
 
-    def _holds_own_copy(self, cid: str) -> bool:
-        """Return whether the node stores a file for another reason than a submission of this gateway."""
-        return all(each.cid != cid for each in self.submissions.values()) and self._host.store.is_pinned(Cid.parse(cid))
+            def is_needed(cid: str) -> bool:
+                others = (each for each in self._by_cid.get(cid, ()) if each.id not in keys and self.has_copy(each))
+                return any(not self.progress(each).stage.is_lost for each in others)
+
+            self._host.store.discard(*(Cid.parse(cid) for cid in {each.cid for each in unneeded} if not is_needed(cid)))
+            self._erased |= keys
+
+    def has_copy(self, submission: RelayedSubmission) -> bool:
+        """Return whether a submission's data has not been released since the relayer was started."""
+        return submission.id not in self._erased
 
     def _add(self, submission: RelayedSubmission) -> None:
         """Start to follow a stored submission. This is called once for each, also after a restart."""
+        self.submissions[submission.id] = self._by_commitment[submission.commitment] = submission
+        self._by_cid[submission.cid] = (*self._by_cid.get(submission.cid, ()), submission)
         self._unpaid[submission.campaign].add(submission.account)
+        self._rotation.append(submission.id)
         self._active.add(submission.id)
 
-    def _observe(self, submission: RelayedSubmission, stage: RelayStage) -> None:
+    def _delete(self, submission: RelayedSubmission) -> None:
+        self._store.delete(submission.id)
+        del self.submissions[submission.id]
+        self._by_commitment.pop(submission.commitment, None)
+        if others := tuple(each for each in self._by_cid[submission.cid] if each is not submission):
+            self._by_cid[submission.cid] = others
+        else:
+            del self._by_cid[submission.cid]
+
+    def _observe(self, submission: RelayedSubmission, stage: Stage) -> None:
         """Let a subclass note a submission's stage, when it is stored and on each of its turns."""
 
     def _forget(self, key: str) -> None:
@@ -432,14 +453,15 @@ class Relayer:
         self._history.refresh()
         commits = self._history.find(Committed, job_id=campaign, contributor=account, commitment=commitment)
         # Only what passed the budget once is paid for, or anybody could spend the gateway's gas.
-        relayed = {self._number(each): each.id for each in self.submissions.values() if each.commitment == commitment}
+        stored = self.with_commitment(commitment)
+        relayed = {self._number(stored): stored.id} if stored else {}
         own = [each for each in commits if each.payer == self.client.address or each.submission_id in relayed]
         if not own:
             raise RelayRefusedError(
                 "this gateway has not committed that submission", remedy="if you have just sent it, try again shortly"
             )
         number = own[0].submission_id
-        if is_queued(self._history, own[0]) and not self._history.find(Revoked, submission_id=number):
+        if progress_of(self._history, own[0], is_withdrawn=True).step is Step.REVOKE:
             key = f"revoke-{number}-{commitment.hex()}"
             # An account with code of its own (EIP-7702) can pass the simulation and then fail, again and again.
             if require_sender(self.client.sender, "a withdrawal").outbox.has_reverted(key):
@@ -449,11 +471,6 @@ class Relayer:
             self.client.send(call, key=key, is_capped=True)
             self._history.refresh()
             self._active.update(relayed.values())  # so that its data is erased at once
-
-    def _find_repeated(self, new: RelayedSubmission) -> RelayedSubmission | None:
-        """Return the same account's earlier submission of these items. Other people may give the same answers."""
-        own = (each for each in self.submissions.values() if each.cid == new.cid and each.account == new.account)
-        return next((each for each in own if each.campaign == new.campaign and self._stage(each) not in _LOST), None)
 
     def _deposits(self, submissions: Sequence[RelayedSubmission]) -> int:
         return sum(each.max_fee + self._terms(each.campaign).bond for each in submissions)
@@ -478,19 +495,15 @@ class Relayer:
     def _load(self) -> None:
         """Read the stored records, and find out from the chain what each of them still needs and costs."""
         stored: dict[str, dict[str, Any]] = self._store.pending()
-        oldest_first = sorted(
-            (RelayedSubmission(**record) for record in stored.values()), key=lambda each: each.created_at
-        )
-        self.submissions = {each.id: each for each in oldest_first}
         self._finality_seconds = finality_seconds(self.client)
         self._history.refresh()
-        for each in self.submissions.values():
+        for each in sorted((RelayedSubmission(**each) for each in stored.values()), key=lambda each: each.created_at):
             self._add(each)
         self._due_steps()
 
     async def _run(self, tasks: TaskOwner) -> None:
         running = dict[str, asyncio.Task[None]]()
-        slots = asyncio.Semaphore(self.CONCURRENCY)
+        slots = asyncio.Semaphore(self._concurrency)
 
         async def attempt(step: Callable[[], None]) -> None:
             try:
@@ -516,28 +529,23 @@ class Relayer:
             running |= {name: tasks.start(attempt(step)) for name, step in due.items() if name not in running}
 
     def _urgency(self) -> Urgency:
-        """Poll the chain often while a campaign takes data, since browsers show how much time and room is left."""
-        return Urgency.WORKING if self.open_campaigns() else Urgency.IDLE
+        """Poll the chain often while a submission waits for a block."""
+        return Urgency.WORKING if self._active else Urgency.IDLE
 
-    def _due_steps(self) -> dict[str, Callable[[], None]]:
-        """Return the actions that are due, such as reveals and claims, by name.
-
-        Actions with the same name must not overlap.
-        """
+    def _due_steps(self) -> Steps:
         self.now = self._history.now
         due = self._due_payments()
         queued, unneeded = [], []
         for each in self._take_turns():
-            stage = self._stage(each)
+            stage, step = self.progress(each)
             self._observe(each, stage)
-            if stage is RelayStage.QUEUED:
+            if step is Step.COMMIT:
                 queued.append(each)
-            elif stage is RelayStage.COMMITTED:
-                # A reveal waits for a final commitment. If a reorg undid that, anybody could commit the revealed data
-                # first.
-                if self._commit_event(each, final=True) == self._commit_event(each):
-                    due[each.id] = partial(each.reveal, self.client, self._number(each))
-            elif self._has_expired(each) or (stage is RelayStage.REVOKED and each.id not in self._erased):
+            elif step is Step.REVEAL:
+                due[each.id] = partial(each.reveal, self.client, self._number(each))
+            elif stage is Stage.COMMITTED:
+                continue  # it stays active until it is final, or its custodian has revoked it
+            elif self._has_expired(each) or (step is Step.ERASE and self.has_copy(each)):
                 unneeded.append(each)
             else:
                 self._active.remove(each.id)
@@ -545,22 +553,23 @@ class Relayer:
             due["commit"] = partial(self._commit_all, queued)
         if unneeded:
             due["erase"] = partial(self._erase_all, unneeded)
-        return due
+        return due | (self._custodian.due_steps() if self._custodian else {})
 
     def _take_turns(self) -> Iterator[RelayedSubmission]:
         """Make the next few submissions active, and yield all active ones. Those that were deleted are forgotten."""
-        keys = list(self.submissions)
-        start = self._next_turn if self._next_turn < len(keys) else 0
-        self._next_turn = start + REVISITED_PER_TICK
-        self._active.update(keys[start : self._next_turn])
+        for _ in range(min(REVISITED_PER_TICK, len(self._rotation))):
+            key = self._rotation.popleft()
+            self._active.add(key)
+            if key in self.submissions:
+                self._rotation.append(key)
         for key in list(self._active):
             if each := self.submissions.get(key):
                 yield each
             else:
                 self._forget(key)
 
-    def _due_payments(self) -> dict[str, Callable[[], None]]:
-        due: dict[str, Callable[[], None]] = {}
+    def _due_payments(self) -> Steps:
+        due: Steps = {}
         for campaign, accounts in list(self._unpaid.items()):
             if accounts and (result := self._result(campaign)):
                 due |= {f"{campaign} {each}": partial(self._pay, campaign, each, result[1]) for each in list(accounts)}
@@ -578,16 +587,13 @@ class Relayer:
         for campaign in {each.campaign for each in queued}:
             expire_overdue(self.client, campaign)
         approval = actions.ensure_allowance(self.client, self.client.submissions.address, self._deposits(queued))
-        with approval, ThreadPoolExecutor(self.CONCURRENCY, "commit") as pool:
+        with approval, ThreadPoolExecutor(self._concurrency, "commit") as pool:
             list(pool.map(self._commit, queued))
-
-    def _signature(self, submission: RelayedSubmission) -> bytes:
-        """Return the contributor's signature of a submission that is about to be committed."""
-        return submission.signature
 
     def _commit(self, each: RelayedSubmission) -> None:
         try:
-            terms = (each.lot, each.max_fee, self.commit_end(each.campaign), self._signature(each))
+            signature = self._custodian.sign(each) if self._custodian else each.signature
+            terms = (each.lot, each.max_fee, self.commit_end(each.campaign), signature)
             call = self.client.submissions.call("commitFor", each.campaign, each.account, *terms, gas=COMMIT_GAS)
             self.client.send(call, key=f"commit-{each.id}", is_capped=True)
         except (RevertedError, RelayRefusedError) as error:
@@ -607,22 +613,13 @@ class Relayer:
         self._unpaid[campaign].discard(account)
 
     def _erase_all(self, unneeded: Sequence[RelayedSubmission]) -> None:
-        """Delete the files that no other live submission shares, and then the records that have expired.
-
-        Deleting from the block store reads all of its pins, so it is done once for all these submissions.
-        """
+        """Delete the data of some submissions, and then those of their records that have expired."""
         with self._admission:
-            keys, cids = {each.id for each in unneeded}, {each.cid for each in unneeded}
-            sharing = [each for each in self.submissions.values() if each.cid in cids and each.id not in keys]
-            cids -= {each.cid for each in sharing if self._stage(each) not in _LOST}
-            self._host.store.discard(*map(Cid.parse, cids))
-            self._erased |= keys
-            expired = {each.id for each in unneeded if self._has_expired(each)}
-            for key in expired:
-                # The record goes after its data. If a crash came in between the other way around, nothing would ever
-                # delete the data.
-                self._store.delete(key)
-            self.submissions = {key: each for key, each in self.submissions.items() if key not in expired}
+            # In this order, because nothing would ever delete the data if a crash came after its record had gone.
+            self.release(unneeded)
+            for each in unneeded:
+                if each.id in self.submissions and self._has_expired(each):
+                    self._delete(each)
 
 
 def _read_policy(ipfs: Blocks, terms: CampaignTerms, job: JobTerms) -> CampaignPolicy | None:

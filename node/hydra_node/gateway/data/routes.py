@@ -96,7 +96,7 @@ class PublicDataApi(CampaignApi):
     """
 
     def __init__(self, relayer: BudgetedRelayer, public_rpc: str = "") -> None:
-        super().__init__(relayer)
+        super().__init__(relayer, relayer)
         self._budgeted = relayer
         self._public_rpc = public_rpc
         self._allowances = TTLCache[str, dict[object, int | str]](MAX_ALLOWANCES, ALLOWANCE_SECONDS)  # by subnet

@@ -47,7 +47,7 @@ class PeopleDataApi(CampaignApi):
     """
 
     def __init__(self, relayer: PeopleRelayer, offered: Offers, people: HostedPeople, scratch: Path) -> None:
-        super().__init__(relayer)
+        super().__init__(relayer.relayer, relayer)
         self._people_relayer = relayer
         self._offers = offered
         self._book = people.book
@@ -109,7 +109,7 @@ class PeopleDataApi(CampaignApi):
 
     async def _admission(self, request: web.Request) -> web.StreamResponse:
         campaign = int(request.match_info["campaign"])
-        most_at_once = self._relayer.policy(campaign).max_items
+        most_at_once = self._catalog.policy(campaign).max_items
         async with self._readers:
             total = await asyncio.to_thread(self._people_relayer.room, campaign, person_of(request).account)
         return web.json_response({"room": min(most_at_once, total), "total_room": total})
@@ -117,7 +117,7 @@ class PeopleDataApi(CampaignApi):
     async def _upload(self, request: web.Request) -> web.StreamResponse:
         """Receive and store items, and return their submission, or else the personal data that was found in them."""
         query, person = parse_query(request, _UploadQuery), person_of(request)
-        policy = self._relayer.policy(query.campaign)
+        policy = self._catalog.policy(query.campaign)
         async with self._turns[person.secret]:
             with tempfile.TemporaryFile(dir=self._scratch) as spool:
                 async for chunk in read_chunks(request, uploads.max_bytes(policy)):
