@@ -28,7 +28,7 @@ from hydra_node.chain.contracts.lifecycle import opening_event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.collection.entries import ClipVote, Decided, Decision, Entry, Terms, Voted, Written
 from hydra_node.collection.folder import Collection, Collections
-from hydra_node.collection.following import Follower
+from hydra_node.collection.following import RecordFollower
 from hydra_node.collection.review.submissions import check_correction
 from hydra_node.collection.state import CollectionState, Upload
 from hydra_node.collection.status import DROP_REASONS, ItemVerdict, counted_votes
@@ -73,7 +73,7 @@ class _News(msgspec.Struct, array_like=True):
     has_more: bool
 
 
-class _ChangeList(Follower):
+class _ChangeList(RecordFollower):
     """Lists the uploads of the page's collection in the order in which they change."""
 
     def since(self, position: _Position, campaign: int) -> _News:

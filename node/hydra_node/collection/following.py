@@ -1,4 +1,4 @@
-"""`Follower`, the base of whatever is computed from a collection's record and kept in memory.
+"""`RecordFollower`, the base of whatever is computed from a collection's record and kept in memory.
 
 A page shows sums and sorted lists of thousands of items, and asks for them after every click. A follower therefore
 keeps them, and computes again only what the record's new entries have changed. Nothing flows back into the record.
@@ -13,7 +13,7 @@ from hydra_node.collection.folder import Collection
 from hydra_node.collection.state import CollectionState
 
 
-class Follower(ABC):
+class RecordFollower(ABC):
     """Follows the changes of a `collection`. A subclass reads its results only within `_current`."""
 
     def __init__(self, collection: Collection) -> None:

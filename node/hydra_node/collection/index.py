@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from hydra_node.collection import files, status
 from hydra_node.collection.entries import ClipVote
 from hydra_node.collection.folder import Collection
-from hydra_node.collection.following import Follower
+from hydra_node.collection.following import RecordFollower
 from hydra_node.collection.ranking import Ranking
 from hydra_node.collection.state import Upload
 from hydra_node.collection.status import IN_DATASET, ItemState, ItemStatus
@@ -83,7 +83,7 @@ def final_index(collection: Collection) -> ItemIndex:
     return index_of(collection, frozenset(collection.state.campaigns))
 
 
-class ItemIndex(Follower):
+class ItemIndex(RecordFollower):
     """What `status.statuses` returns for the items of a collection. Get one from `index_of`.
 
     Every method goes by the record as it is on disk, and blocks. Threads may share an index.

@@ -7,7 +7,7 @@ from functools import lru_cache, partial
 from typing import NamedTuple
 
 from hydra_node.collection.folder import Collection
-from hydra_node.collection.following import Follower
+from hydra_node.collection.following import RecordFollower
 from hydra_node.collection.parts import Part, PartPlace, find_part
 from hydra_node.collection.ranking import Ranking
 from hydra_node.collection.texts import TextState, Transcript
@@ -38,7 +38,7 @@ def part_index_of(collection: Collection) -> PartIndex:
     return PartIndex(collection)
 
 
-class PartIndex(Follower):
+class PartIndex(RecordFollower):
     """What `parts.list_parts` returns for a collection. Every method goes by the record on disk, and blocks."""
 
     def counts(self) -> PartCounts:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from hydra_node.collection import parts, status
 from hydra_node.collection.folder import TABLE_FILE, TEXTS_TABLE_FILE, Collection
-from hydra_node.collection.following import Follower
+from hydra_node.collection.following import RecordFollower
 from hydra_node.collection.state import Upload
 from hydra_node.datasets import audio, dates
 from hydra_node.datasets.columns import Column
@@ -25,7 +25,7 @@ def write_texts_table(collection: Collection) -> None:
     CollectionTables(collection, frozenset()).write([TEXTS_TABLE_FILE])
 
 
-class CollectionTables(Follower):
+class CollectionTables(RecordFollower):
     """Writes a collection's metadata.csv and transcripts.csv. `ended` is as for `status.statuses`."""
 
     def __init__(self, collection: Collection, ended: frozenset[int]) -> None:

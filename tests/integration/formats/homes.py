@@ -48,13 +48,17 @@ def write_clips(folder, numbers):
             file.writeframes(speak(number).tobytes())
 
 
+def write_tables(folder):
+    for name in TABLES:
+        lines = [",".join(map(str, row)) for row in [("width", "height", "label"), *table(name)]]
+        (folder / f"{name}.csv").write_text("\n".join(lines))
+
+
 def write_network(version, folder):
     """Let a release write `folder/home` and `folder/backup.zip`. What its script prints is in `printed.json`."""
     folder.mkdir(exist_ok=True)
     (folder / "sentences.txt").write_text("\n".join(SENTENCES))
-    for name in TABLES:
-        lines = [",".join(map(str, row)) for row in [("width", "height", "label"), *table(name)]]
-        (folder / f"{name}.csv").write_text("\n".join(lines))
+    write_tables(folder)
     for name, pair in CLIPS.items():
         np.save(folder / f"{name}.npy", list(map(speak, pair)))
     for name, numbers in FOLDERS.items():
