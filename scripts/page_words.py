@@ -28,6 +28,7 @@ _WITH_REFUSALS = (
     "gateway/people/listening.py",
     "gateway/people/writing.py",
     "collection/parts.py",
+    "collection/review/votes.py",
     "campaigns/contributing/admission.py",
 )
 """Modules whose errors reach a visitor."""

@@ -2,12 +2,14 @@
 
 import json
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock
 
 import msgspec
 import pytest
 
+from hydra_node.campaigns.reviews import Reviews
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import (
@@ -23,6 +25,7 @@ from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.projection import Projection, RoundSummary, SubmissionSummary
 from hydra_node.chain.enums import Kind, Stage, State, SubmissionState
 from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.collection.folder import Collections
 from hydra_node.dashboard import pages
 from hydra_node.dashboard.view import ChainView
 from hydra_node.evaluation.curve import ValidationCurve
@@ -70,7 +73,7 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
         "computers": list,
         "kept_models": list,
         "stopped_job": lambda _: None,
-        "reviews": MagicMock(delivery=lambda _: None, collection=lambda _: None, collections=None),
+        "reviews": Reviews(Collections(Path("no such folder"))),
     }
     records = {
         "run_of": lambda _: MagicMock(curve=ValidationCurve),

@@ -117,7 +117,9 @@ function personButtons({ name, number, state }) {
   const own = "This link is only for you. It opens your page on any phone or laptop.";
   const link = (kind) => async () => present(name, await command(kind, { name }), own);
   const replacing = `Give ${name} a new link? The old one stops working. All that they gave stays theirs.`;
-  const removing = `Remove ${name}? Their checks no longer count. What they gave stays, unless you drop it.`;
+  const removing =
+    `Remove ${name}? Their checks and the texts that they wrote no longer count, and a download with those is deleted. ` +
+    "What they gave stays, unless you drop it.";
   const confirmText = state === "removed" ? "Admit again" : "Confirm";
   return inlineRow(
     state !== "confirmed" &&
