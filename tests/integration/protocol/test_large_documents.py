@@ -80,4 +80,4 @@ async def test_the_largest_manifest_and_its_lineage_are_fetched_within_their_siz
     original = await asyncio.to_thread(pin, await asyncio.to_thread(campaign_manifest.save, sponsor.ipfs, manifest))
     assert len(original) == MAX_SUBMISSIONS and trainer.store.has(payload)
     copied = await asyncio.to_thread(pin, await asyncio.to_thread(copy))
-    assert copied.lineage == Lineage.of([DataTerms("MIT")], (RowOrigin(network, each) for each in IDS))
+    assert copied.lineage == Lineage.of([DataTerms("MIT")], (RowOrigin(network, each, item=0) for each in IDS))
