@@ -1,10 +1,13 @@
-"""A sponsor's side of a *campaign*, which is a paid call for data. Start at `create.open_campaign`.
+"""A *campaign* is a paid call for data: one round of escrow for a `collection`. Start at `create.open_campaign`.
 
-A `request` says what to collect. It has a *reference set*, which is the sponsor's clean examples against which
-validators score submissions, or *prompts*, such as sentences to read aloud, or both. `reference`, `prompts` and
-`sentences` read and check these, and `create` opens the campaign on chain. `invitations` admits trusted contributors.
-`free_speech` has the prompts for people who do not read.
-
-`follow` then downloads what arrives into the `review`, and builds the dataset from what that keeps. `data_sources` lets
-any command name this dataset as `campaign:N`. On a host, `transcribed` adds what people have written down.
+- **Opening.** A `request` says what to collect. It has a *reference set*, which is the sponsor's clean examples against
+  which validators score submissions, or *prompts*, such as sentences to read aloud, or both. `reference`, `prompts`,
+  `sentences` and `free_speech` read and check these. `invitations` and `invitation_links` admit trusted contributors.
+- **Submitting.** `stages` is the state machine of commit and reveal. `contributing` drives it for a wallet, and the
+  package `gateway` for browsers.
+- **Following.** `follow` has `intake` record the submissions, checks and scores in the collection that `reviews` finds.
+  `exchange` connects a member's collection with the host's. `snapshots` builds a dataset without a chain, and
+  `data_sources` lets any command name one as `campaign:N`.
+- **On a host**, `rounds` connects a collection with its campaigns, `continuing` opens the next one, `closing` ends one,
+  and `editing` changes the sentences.
 """
