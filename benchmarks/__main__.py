@@ -65,6 +65,7 @@ BENCHMARKS = (
     Benchmark("hosted", "a tiny job on a hosted network behind home routers, from its command to its export"),
     Benchmark("long_campaign", "the memory, CPU time and closing time of a host that collects hours of speech"),
     Benchmark("classroom", "how a host's page copes when 30 or 300 phones submit at once"),
+    Benchmark("growth", "what a click and a download cost as a collection grows tenfold"),
     Benchmark("organizer_page", "how long the organizer's page takes to show 36,000 clips"),
     Benchmark("verify", "the workers' share of the CPU time of `job verify` on Ray"),
     Benchmark(

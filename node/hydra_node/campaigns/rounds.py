@@ -138,7 +138,7 @@ def open_collection(
     if policy.reference and collection.state.examples is None:
         examples = load_reference(ipfs, policy.columns, Cid.parse(policy.reference))
         collection.add_examples(examples, policy.reference_lineage, policy.reference)
-    if policy.prompts and not collection.state.prompts:
+    if policy.prompts and not (collection.state.prompts or is_bought):  # only a host offers them
         collection.change_prompts(download_prompts(ipfs, policy).posted)
 
     def add_round(state: CollectionState) -> list[Round]:

@@ -17,11 +17,14 @@ from hydra_node.datasets.campaign_manifest import CheckResult, Manifest, Manifes
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Topic, with_progress
+from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
+
+_BYTES_AT_ONCE = 32 * 2**20  # many payloads share each wait for the disk
 
 
 class CampaignFailedError(HydraError):
@@ -100,15 +103,21 @@ def add_payloads(host: Host, collection: Collection, manifest: Manifest, report:
     Returns:
         The manifest without the items whose files are damaged. Each of those files is named in a warning.
     """
-    entries = []
+    entries, unstored, size = [], dict[Cid, bytes](), 0
     for entry in with_progress(manifest.entries, len(manifest.entries), "reading the collection", "submissions"):
         uploads = collection.state.with_payload(str(entry.payload))
         if not uploads or _is_whole(host, entry.payload):
             entries.append(entry)
             continue
         found = [_read(collection, row, report) for row in uploads[0].rows]
-        payload = host.ipfs.add(items.pack(found), pin=False)  # the manifest's pin keeps it
+        packed, writer = items.pack(found), unixfs.FileWriter(unstored.__setitem__)
+        writer.write(memoryview(packed))
+        payload, size = writer.finish().cid, size + len(packed)
+        if size > _BYTES_AT_ONCE:
+            host.store.put_all(unstored)
+            unstored, size = {}, 0
         entries.append(_without(replace(entry, payload=payload), {at for at, item in enumerate(found) if not item}))
+    host.store.put_all(unstored)  # the manifest's pin keeps them
     manifest = replace(manifest, entries=tuple(each for each in entries if each.accepted))
     if unscored := sum(check.result is CheckResult.UNSCORED for each in manifest.entries for check in each.checks):
         text = f"{pluralize(unscored, 'item')} that no validator has scored: in an export, review_result says so"

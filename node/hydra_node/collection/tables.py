@@ -43,6 +43,7 @@ class CollectionTables(RecordFollower):
     def _reset(self) -> None:
         self._items: dict[int, bytes] = {}
         self._parts: dict[parts.PartPlace, bytes] = {}
+        self._is_sorted = True
         self._places: dict[str, parts.PartPlace] = {}
         self._clips: dict[int, list[str]] = {}
         self._outdated = {TABLE_FILE, TEXTS_TABLE_FILE}
@@ -54,12 +55,14 @@ class CollectionTables(RecordFollower):
             self._outdated.add(TABLE_FILE)
             changed.update(self._clips.get(upload.number, ()), own := self._state.clips_of(upload))
             self._clips[upload.number] = own
-        # All old places are freed first, since removing a recording gives its place to the next.
-        for place in [self._places.pop(clip) for clip in changed if clip in self._places]:
+        found = list(filter(None, (parts.find_part(self._state, clip) for clip in changed)))
+        before = {self._places.pop(clip) for clip in changed if clip in self._places}
+        for place in before.difference(place for place, _ in found):
             del self._parts[place]
-            self._outdated.add(TEXTS_TABLE_FILE)
-        for place, part in filter(None, (parts.find_part(self._state, clip) for clip in changed)):
+        for place, part in found:
+            self._is_sorted &= place in before
             self._places[part.clip], self._parts[place] = place, _to_csv([parts.table_row(part)])
+        if before or found:
             self._outdated.add(TEXTS_TABLE_FILE)
 
     def _is_due(self, name: str) -> bool:
@@ -69,9 +72,11 @@ class CollectionTables(RecordFollower):
     def _write(self, names: Sequence[str]) -> tuple[()]:
         columns = [defuse_formula(column.name) for column in self.collection.terms.columns]
         with self._current():
+            if not self._is_sorted:
+                self._parts, self._is_sorted = dict(sorted(self._parts.items())), True
             tables = {
                 TABLE_FILE: ([*columns, *_ADDED], self._items.values()),
-                TEXTS_TABLE_FILE: (parts.TABLE_HEADINGS, (self._parts[each] for each in sorted(self._parts))),
+                TEXTS_TABLE_FILE: (parts.TABLE_HEADINGS, self._parts.values()),
             }
             for name in filter(self._is_due, names):
                 headings, lines = tables[name]
