@@ -44,7 +44,9 @@ class Page:
         self.history.emit(events.JobUpdated, job_id=1, job=MagicMock(ended_at=0, canceled_at=0, **job))
         limits = MagicMock(price=1, max_total_items=10**5, max_submissions=10**5)
         self.history.emit(events.CampaignOpened, job_id=1, terms=limits)
-        self.client = MagicMock(history=self.history, address="0x" + "77" * 20)
+        self.client = MagicMock(
+            history=self.history, address="0x" + "77" * 20, derive_secret=Wallet.create().derive_secret
+        )
         self.client.deployment.chain_id, self.client.deployment.fingerprint = 1, "f"
         self.client.submissions.address = "0x" + "02" * 20
         self.host = MagicMock(directory=folder)
@@ -110,7 +112,7 @@ def test_an_upload_that_was_not_handed_over_survives_a_restart(tmp_path: Path) -
     page = Page(tmp_path)
     upload = page.give("a")
     page.start()
-    assert page.hand_over() == [page.collection.uploads()[0].received.commitment]
+    assert page.hand_over() == [upload.received.commitment], "the phone knows it by this commitment"
     page.start()
     assert len(page.hand_over()) == 1
     assert page.people.status_of(upload.received.commitment, page.ada)["stage"] == "queued"

@@ -356,15 +356,12 @@ class Relayer:
     # Admission. These methods block.
 
     def pack(
-        self, campaign: int, policy: CampaignPolicy, found: Sequence[items.Item], account: str, salt: bytes = b""
+        self, campaign: int, policy: CampaignPolicy, found: Sequence[items.Item], account: str
     ) -> tuple[RelayedSubmission, bytes]:
-        """Validate items, and return their submission and its payload, without storing either. Raises HydraError.
-
-        The commitment gets a random salt unless one is given.
-        """
+        """Validate items, and return their submission and its payload, without storing either. Raises HydraError."""
         prepared = prepare_items(policy, found, "the submission")
         revealed = prepared.reveal_args(str(unixfs.cid_of(prepared.payload)))
-        opening = new_opening(self.client, campaign, account, revealed, salt or SecretStore.new_salt())
+        opening = new_opening(self.client, campaign, account, revealed, SecretStore.new_salt())
         submission = RelayedSubmission(
             **asdict(opening),
             id=secrets.token_hex(16),

@@ -22,6 +22,7 @@ from typing import Any, Self
 
 from hydra_node.campaigns import rounds
 from hydra_node.campaigns.contributing.admission import commit_authorization, redemption_message, revoke_authorization
+from hydra_node.campaigns.contributing.submit import commitment_of
 from hydra_node.campaigns.stages import Stage, Step, progress_of
 from hydra_node.chain.bindings.events import Committed, JobOpened
 from hydra_node.chain.contracts.client import ChainClient
@@ -115,8 +116,6 @@ class PeopleRelayer:
         self._backlogs: dict[Collection, Backlog] = {}
         self._arrivals = _Arrivals()
         self._handed_over: set[tuple[int, int]] = set()  # the campaign and the upload, so that each is tried once
-        # By commitment, until the upload is handed over. One whose salt a restart has lost is announced anew.
-        self._salts: dict[str, bytes] = {}
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[Self]:
@@ -203,9 +202,21 @@ class PeopleRelayer:
                     return earlier
             if new.item_count > room:
                 raise RelayRefusedError(f"the campaign has room for {room} more items, not for {new.item_count}")
-            upload = collection.receive(found, person.account, new.cid, new.commitment)
-            self._salts.setdefault(upload.received.commitment, new.salt)
-        return upload
+            return collection.receive(found, person.account, new.cid, self._salted(collection, new).commitment)
+
+    def _salted(self, collection: Collection, new: RelayedSubmission, promised: str = "") -> RelayedSubmission:
+        """Give a submission the first derived salt whose commitment is unused, or is the `promised` one.
+
+        A phone is told its commitment before anything but the collection is stored, so the salt must be reproducible.
+        """
+        revealed, attempt = (new.items_root, new.item_count, new.cid), 0
+        while True:
+            salt = self._client.derive_secret(f"relayed-salt/{new.campaign}/{new.account}/{new.cid}/{attempt}")
+            commitment = commitment_of(self._client, new.campaign, new.account, revealed, salt)
+            is_free = commitment.hex() == promised or not collection.state.with_commitment(new.account, commitment)
+            if is_free and not self.relayer.with_commitment(commitment):
+                return replace(new, salt=salt, commitment=commitment)
+            attempt += 1
 
     def withdraw(self, number: int, commitment: bytes, person: Person) -> None:
         """Take one of a person's uploads out of its collection at once, and then withdraw it on the chain.
@@ -361,19 +372,18 @@ class PeopleRelayer:
                 self._queue(campaign, policy, collection, upload)
 
     def _queue(self, campaign: int, policy: CampaignPolicy, collection: Collection, upload: Upload) -> None:
-        account, salt = upload.received.contributor, self._salts.pop(upload.received.commitment, b"")
+        account = upload.received.contributor
         try:
-            new, payload = self.relayer.pack(campaign, policy, list(map(collection.read, upload.rows)), account, salt)
+            new, payload = self.relayer.pack(campaign, policy, list(map(collection.read, upload.rows)), account)
         except HydraError:  # an item is damaged, and would fail again
             self._handed_over.add((campaign, upload.number))
             raise
-        self._salts[new.commitment.hex()] = new.salt  # for the next attempt, if the disk is full
+        new = self._salted(collection, new, upload.received.commitment)
         if new.commitment.hex() != upload.received.commitment:
             collection.announce(upload.number, new.cid, new.commitment)
         voucher = self._people.operator.sign_typed_data(redemption_message(self._client, campaign, account))
         self.relayer.keep(replace(new, invitation=account, redemption=voucher), payload)
         self._handed_over.add((campaign, upload.number))
-        del self._salts[new.commitment.hex()]
 
     def _relayed(self, upload: Upload) -> RelayedSubmission | None:
         return self.relayer.with_commitment(bytes.fromhex(upload.received.commitment))
@@ -394,7 +404,6 @@ class PeopleRelayer:
             if unrevoked := self._unrevoked(collection, upload):
                 found += unrevoked
             elif not may_be_committed:
-                self._salts.pop(upload.received.commitment, None)
                 backlog.dismiss(Need.REVOCATION, [upload])
         return found
 
