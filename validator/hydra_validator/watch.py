@@ -23,6 +23,8 @@ from hydra_node.events import Topic as CommonTopic
 from hydra_node.system.threads import ShrinkingPool
 
 TICK_SECONDS = 0.5  # between an agent's looks at its peers and its own work, which need no request
+IDLE_TICK_SECONDS = 5.0
+SETTLING_SECONDS = 10.0  # after an event, within which the agents have said whether it makes a job urgent
 SEED_RETRY_SECONDS = 1.0
 SEED_SECONDS = 20.0  # relays publish a round a little after its time, and a chain's clock may be ahead
 CHAIN_THREADS = 256  # a transaction occupies one until it is mined
@@ -74,10 +76,14 @@ class ChainMonitor:
         survived.
         """
         updates = self.client.poller.subscribe()
+        changes, active_at = None, time.monotonic()
         while True:
+            if self.urgent or changes != self._history.changes:
+                changes, active_at = self._history.changes, time.monotonic()
+            # The tick also applies a new urgency, which the agents set after each update.
+            tick = TICK_SECONDS if time.monotonic() - active_at < SETTLING_SECONDS else IDLE_TICK_SECONDS
             try:
-                # The tick also applies a new urgency, which the agents set after each update.
-                if await updates.next(Urgency.WORKING if self.urgent else Urgency.IDLE, tick=TICK_SECONDS):
+                if await updates.next(Urgency.WORKING if self.urgent else Urgency.IDLE, tick=tick):
                     self.is_connected = True
                 self.now = self._history.now
             except (RpcUnavailableError, RpcError) as error:
@@ -107,7 +113,7 @@ class ChainMonitor:
             return await self._updated.wait_for(probe)
 
     async def next_update(self) -> None:
-        """Wait until the next poll of the chain has finished, or for `TICK_SECONDS` if that comes first."""
+        """Wait until the next poll of the chain has finished, or for a tick if that comes first."""
         async with self._updated:
             await self._updated.wait()
 

@@ -11,6 +11,7 @@ pass then sends the transaction that is due, and only that needs a block. Empty 
 draw of a committee of validators, whose seed is the hash of a later block.
 """
 
+import threading
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,7 +23,9 @@ from hydra_node.chain.embedded.evm import EvmChain
 from hydra_node.chain.embedded.producer import BlockProducer
 from hydra_node.chain.events.layouts import layout_of
 
-TICK_SECONDS = 0.05
+GATHER_SECONDS = 0.05
+"""How long a hosted chain waits before it mines, so that a batch of transactions shares a block."""
+PAUSED_TICK_SECONDS = 0.25
 MAX_TICK_SECONDS = 5.0
 """The most seconds by which one call of `PausingProducer.tick` advances a hosted chain's clock.
 
@@ -99,6 +102,7 @@ class PausingProducer(BlockProducer):
         self._published = resume_at
         self._now = float(self.chain_time())
         self._mined_at = 0.0
+        self._news = threading.Event()  # of a transaction, a tick or the end
         self._last_turn: dict[bytes, int] = {}  # the latest block with a transaction of each sender
 
     def now(self) -> float:
@@ -112,6 +116,11 @@ class PausingProducer(BlockProducer):
         """
         return max(self._published, self.chain.head.timestamp)
 
+    def seconds_until_tick(self) -> float:
+        """Return how long the next `tick` can wait. Clients see only whole seconds, so each needs one tick."""
+        # A timer may fire a little early.
+        return PAUSED_TICK_SECONDS if self.is_paused else 1.01 - self._now % 1
+
     def tick(self, seconds: float) -> None:
         """Advance the chain's clock by the `seconds` of real time since the last tick, unless the clock is paused.
 
@@ -123,7 +132,16 @@ class PausingProducer(BlockProducer):
         """Move the chain's clock forward by `seconds`, even if it is paused, and return them rounded."""
         # The treasury's blocks have gone ahead during a pause, and the clock must not wait until it has caught up.
         self._now = max(self._now + seconds, self.chain.head.timestamp - 1)
+        self._news.set()
         return round(seconds)
+
+    def submit(self, transaction: SignedTransactionAPI) -> None:
+        super().submit(transaction)
+        self._news.set()
+
+    def stop(self) -> None:
+        super().stop()
+        self._news.set()
 
     def _candidates(self) -> list[SignedTransactionAPI]:
         """Return the executable transactions: first the host's own, then those whose senders have waited longest.
@@ -137,9 +155,14 @@ class PausingProducer(BlockProducer):
 
     def run(self) -> None:
         """Mine blocks as they are needed, until `stop` is called. Blocking."""
-        while not self._stopped.wait(TICK_SECONDS):
+        while self._news.wait() and not self._stopped.wait(0 if self.pool.is_empty() else GATHER_SECONDS):
+            self._news.clear()
             with self._building:
+                before = self.chain.head.block_number
                 self.mine_if_due(time.monotonic())
+            # A block may need another, and `stop` may have come just before the event was cleared.
+            if self.chain.head.block_number != before or self._stopped.is_set():
+                self._news.set()
 
     def mine_if_due(self, monotonic_time: float) -> None:
         """Mine a block if a transaction or a committee's draw needs one.

@@ -37,7 +37,7 @@ from hydra_node.hosting import (
     treasury,
     upkeep,
 )
-from hydra_node.hosting.clock import TICK_SECONDS, PausingProducer, SavedTime
+from hydra_node.hosting.clock import PausingProducer, SavedTime
 from hydra_node.hosting.ended_jobs.job_list import JobList
 from hydra_node.hosting.ended_jobs.schedule import follow_jobs
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
@@ -261,9 +261,10 @@ class RunningHost:
         validator = self._services[HostService.VALIDATOR]
         validator_key = validator.member_key
         ticked_at = time.monotonic()
-        silent_ticks = 0  # and not seconds, so that a night's sleep does not count as silence
+        silence = 0.0  # in planned seconds, so that a night's sleep does not count
         while True:
-            await asyncio.sleep(TICK_SECONDS)
+            pause = self.producer.seconds_until_tick()
+            await asyncio.sleep(pause)
             now = time.monotonic()
             caller = self.endpoint.callers.get(validator_key)
             is_down = caller is None or now - caller.heard_at > VALIDATOR_SILENCE_SECONDS
@@ -273,8 +274,8 @@ class RunningHost:
                 log.info("the clock %s", "stands still" if self.producer.is_paused else "runs")
             self.producer.tick(now - ticked_at)
             ticked_at = now
-            silent_ticks = silent_ticks + 1 if is_down and validator.is_ready else 0
-            validator.is_hung = silent_ticks * TICK_SECONDS > VALIDATOR_HUNG_SECONDS
+            silence = silence + pause if is_down and validator.is_ready else 0.0
+            validator.is_hung = silence > VALIDATOR_HUNG_SECONDS
 
     def _has_member_from_the_internet(self) -> bool:
         connections = filter(None, map(self._node.transport.connection, self._node.peers))

@@ -1,5 +1,6 @@
 """A hosted chain keeps time without blocks, and no time passes on it while its host is down."""
 
+import threading
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -81,6 +82,25 @@ def test_neither_a_night_switched_off_nor_one_asleep_counts(machine: Machine) ->
     assert machine.seconds_passed == 10
     machine.run([NIGHT])
     assert machine.seconds_passed == 10 + clock.MAX_TICK_SECONDS
+
+
+def test_one_tick_a_second_shows_members_every_second(machine: Machine) -> None:
+    machine.run([0.3])
+    for second in range(1, 200):
+        machine.run([machine.producer.seconds_until_tick()])
+        assert machine.seconds_passed == second
+
+
+def test_the_miner_wakes_for_a_transaction_and_for_the_end(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    producer, mined = machine.producer, threading.Event()
+    monkeypatch.setattr(producer.pool, "discard", lambda _: mined.set())
+    miner = threading.Thread(target=producer.run, daemon=True)
+    miner.start()
+    machine.send(MEMBER)
+    assert mined.wait(60)
+    producer.stop()
+    miner.join(60)
+    assert machine.blocks and not miner.is_alive()
 
 
 def test_transactions_are_mined_at_once_but_do_not_speed_up_the_clock(machine: Machine) -> None:

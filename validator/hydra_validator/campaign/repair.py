@@ -27,7 +27,7 @@ from hydra_node.system.hub_timeouts import limit_hub_timeouts
 from hydra_validator.committee.judge import Services
 from hydra_validator.events import ValidatorTopic
 
-POLL_SECONDS = 0.5
+POLL_SECONDS = 2.0
 RETRY_SECONDS = 30.0
 FETCH_SECONDS = 20.0
 """How long peers have for a block before the next source is tried."""

@@ -25,7 +25,7 @@ from hydra_node.chain.bindings.structs import Ballot, Vote
 from hydra_node.chain.contracts import actions, beacon, lifecycle
 from hydra_node.chain.contracts.base import Contract
 from hydra_node.chain.contracts.projection import validator_weights
-from hydra_node.chain.enums import Review, Role
+from hydra_node.chain.enums import Kind, Review, Role
 from hydra_node.chain.tx.outbox import DamagedOutboxError
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.events import Event, Notice, TokensMoved
@@ -57,6 +57,8 @@ _CANCELED = 0  # as a deadline: it has always passed, so work that the chain no 
 _GAS = 700_000
 _GAS_PER_REPORT_BYTE = 50
 _GAS_PER_PENALTY = 25_000
+DORMANT_SECONDS = 20
+"""How long after a submission, and before the close, a host's validator follows a campaign with quick polls."""
 _SUPERSEDED = {"OutsidePhase", "AlreadyVoted", "AcceptanceClosed", "AlreadyResponded", "CannotOpenRound"}
 
 _InRound = events.VoteOpened | events.ResultProposed | events.RoundSettled | events.RoundFailed
@@ -142,7 +144,7 @@ class JobAgent:
     def _is_urgent(self) -> bool:
         """Return whether this validator is or may soon be on the committee or a jury, or has yet to check a result."""
         job = self._judge.job
-        if job.ended_at:
+        if job.ended_at or self._is_dormant():
             return False
         if not job.started_at or self._watch.is_member(self._job_id):
             return True
@@ -153,6 +155,18 @@ class JobAgent:
                 check = self._checks.get(proposed.vote_id)
                 return check is None or check.warrants_appeal
         return False
+
+    def _is_dormant(self) -> bool:
+        """Return whether the job is a host's campaign that is far from its close, and to which nobody is submitting.
+
+        Such a campaign stays open for weeks on somebody's laptop, and a host's idle polls are only seconds apart.
+        """
+        job, now = self._judge.job, self._watch.now
+        if not (self._history.is_hosted and job.kind == Kind.CAMPAIGN and job.started_at) or job.canceled_at:
+            return False
+        news = (self._history.latest(kind, job_id=self._job_id) for kind in (events.Committed, events.Revealed))
+        last_at = max([job.started_at, *(each.timestamp for each in news if each)])
+        return last_at + DORMANT_SECONDS <= now < job.work_end - DORMANT_SECONDS and self._stage() is None
 
     def _is_first_time(self, question: str) -> bool:
         """Return whether a question to the contracts is new at the latest block and chain time, so worth a request.

@@ -58,6 +58,8 @@ HEDGE_SECONDS = 1.0
 FIRST_RETRY_SECONDS = 0.25
 MAX_RETRY_SECONDS = 4.0
 PIN_POLL_SECONDS = 0.2
+IDLE_PIN_POLL_SECONDS = 2.0
+_IDLE_FACTOR = 0.05  # of the time since the pins last changed
 _PINS_PER_POLL = 500
 MAX_BANS = 4096
 BAN_SECONDS = 30 * 86_400.0
@@ -123,11 +125,12 @@ class BlockExchange:
     async def provide_pins(self) -> None:
         """Keep all pinned content announced in the DHT, also what other processes pin, until canceled."""
         announced: dict[Cid, Cid] = {}
-        seen = None
+        clock = asyncio.get_running_loop().time
+        seen, changed_at = None, clock()
         while True:
             modified = (self._store.directory / "pins").stat().st_mtime_ns
             if modified != seen:
-                seen = modified
+                seen, changed_at = modified, clock()
                 pins = await to_store_thread(self._store.pins)
                 for pin in announced.keys() - pins:
                     self.withdraw(announced.pop(pin))
@@ -135,7 +138,8 @@ class BlockExchange:
                     announced[pin] = file
                     await self.provide(file)
             # A look reads all pins, and a campaign adds thousands one by one. This keeps the share of time constant.
-            await asyncio.sleep(PIN_POLL_SECONDS * max(1, len(announced) / _PINS_PER_POLL))
+            pause = PIN_POLL_SECONDS * max(1, len(announced) / _PINS_PER_POLL)
+            await asyncio.sleep(max(pause, min(_IDLE_FACTOR * (clock() - changed_at), IDLE_PIN_POLL_SECONDS)))
 
     def _files_of(self, pins: Iterable[Cid]) -> dict[Cid, Cid]:
         return {pin: tags.read(self._store, pin)[1] for pin in pins}
