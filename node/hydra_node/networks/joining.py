@@ -59,7 +59,7 @@ def deploy(session: Session, out: Path, profile: str | None, changed: Mapping[st
     if profile != "devnet":
         chain.treat_as_public()
     parameters = Parameters(profile, **changed)
-    sender = Sender(chain, wallet, session.accounts_folder, max_fee=session.max_fee)
+    sender = Sender(chain, wallet, session.accounts_folder, max_fee=session.max_fee if session.config.max_fee else None)
     check_parameters(chain, sender.address, parameters)
     if not local and not parameters.values(sender.address)["drand_key"]:
         session.note("warning: without drand, this chain's block producers can choose committees")

@@ -24,6 +24,7 @@ from hydra_node.chain.embedded.producer import EagerProducer
 from hydra_node.chain.embedded.store import ChainDatabase
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx import state_prices
+from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall, FeeCapError
 from hydra_node.chain.wallet.keystore import Wallet
@@ -78,11 +79,11 @@ def test_a_network_is_deployed_and_a_cap_rises_with_the_prices(rpc: Rpc, tmp_pat
     prices = state_prices.measure(rpc)
     assert (prices.code_byte, prices.slot) == pytest.approx((BYTE_GAS, 64 * BYTE_GAS), rel=0.05)
     check_parameters(rpc, OWNER.address, Parameters())
-    # The user's cap on fees holds. With the one that the error suggests, the deployment goes on where it has stopped.
+    # The user's own cap on fees holds. Without one, the deployment goes on where it has stopped.
     with pytest.raises(FeeCapError) as refusal:
-        deploy(rpc, Sender(rpc, OWNER, tmp_path), tmp_path / "deployment.json")
-    suggested = ETHER.parse(refusal.value.remedy.split('"')[1])
-    sender = Sender(rpc, OWNER, tmp_path, max_fee=suggested)
+        deploy(rpc, Sender(rpc, OWNER, tmp_path, max_fee=DEFAULT_MAX_FEE), tmp_path / "deployment.json")
+    assert ETHER.parse(refusal.value.remedy.split('"')[1]) > DEFAULT_MAX_FEE
+    sender = Sender(rpc, OWNER, tmp_path)
     token = deploy(rpc, sender, tmp_path / "deployment.json").address("HydraToken")
     assert sum("creation of Factory" in each.call.title for each in sender.outbox.entries()) == 1
 

@@ -74,6 +74,7 @@ def deploy(
     # Titles are part of a call's identity, so contracts of a run with other parameters are never mixed in.
     label = keccak(json.dumps(plan.addresses_of(sender.address, values)).encode())[:4].hex()
     prices = state_prices.measure(rpc)
+    sender.allow_dear_code(prices)
     with sender.batch() as batch:
 
         def submit(call: ContractCall) -> int:

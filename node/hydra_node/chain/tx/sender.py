@@ -35,6 +35,7 @@ from hydra_node.chain.tx.fees import (
     DEFAULT_MAX_FEE,
     TRANSFER_GAS,
     URGENT_CALLS,
+    URGENT_FACTOR,
     Fees,
     current_price,
     data_fee,
@@ -187,7 +188,7 @@ class Sender:
         state_dir: The directory for the outbox and the lock files.
         bump_seconds: The seconds after which a pending transaction is replaced by one with higher fees.
         bump_blocks: The number of blocks that must also pass before it is replaced.
-        max_fee: The most wei that one transaction may cost; see `fee_cap`.
+        max_fee: The most wei that one transaction may cost, or None if the user has set no cap; see `fee_cap`.
         finality: The number of further blocks after which a transaction is final. The default depends on the chain.
         repairs_outbox: Whether to replace a damaged outbox with an empty one; see `Outbox.replace_if_damaged`.
 
@@ -203,7 +204,7 @@ class Sender:
         *,
         bump_seconds: float = BUMP_SECONDS,
         bump_blocks: int = BUMP_BLOCKS,
-        max_fee: int = DEFAULT_MAX_FEE,
+        max_fee: int | None = None,
         finality: int | None = None,
         repairs_outbox: bool = False,
     ) -> None:
@@ -216,7 +217,8 @@ class Sender:
         self.address = wallet.address
         self._bump_seconds = bump_seconds
         self._bump_blocks = bump_blocks
-        self._max_fee = max_fee
+        self._max_fee = DEFAULT_MAX_FEE if max_fee is None else max_fee
+        self._has_own_cap = max_fee is not None
         self._chain = chain_name(rpc)
         path = outbox_path(self._chain, wallet.address, state_dir)
         if repairs_outbox:
@@ -235,6 +237,15 @@ class Sender:
         Entering it may raise `AccountBusyError`.
         """
         return lock_account(self._allowances, self.address, ALLOWANCE_SECONDS, self._rpc.outages)
+
+    def allow_dear_code(self, prices: state_prices.StatePrices) -> None:
+        """Raise the default cap on fees as far as a chain has raised the gas of code, but at most tenfold.
+
+        Contracts can then be created at the same prices of gas as on any other chain. A cap of the user's own stays.
+        """
+        if not self._has_own_cap:
+            scaled = DEFAULT_MAX_FEE * prices.code_byte // state_prices.BASE_PRICES.code_byte
+            self._max_fee = min(scaled, URGENT_FACTOR * DEFAULT_MAX_FEE)
 
     def send(
         self, call: ContractCall, *, key: str | None = None, timeout: float = TIMEOUT, is_capped: bool = False
