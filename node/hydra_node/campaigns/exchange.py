@@ -17,7 +17,7 @@ import hashlib
 import logging
 import secrets
 from collections.abc import Iterator, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Annotated
 
 import msgspec
@@ -29,6 +29,7 @@ from hydra_node.chain.events.store import EventStore
 from hydra_node.collection.entries import ClipVote, Decided, Decision, Entry, Terms, Voted, Written
 from hydra_node.collection.folder import Collection, Collections
 from hydra_node.collection.following import RecordFollower
+from hydra_node.collection.review.decisions import drop_items
 from hydra_node.collection.review.submissions import check_correction
 from hydra_node.collection.state import CollectionState, Upload
 from hydra_node.collection.status import DROP_REASONS, ItemVerdict, counted_votes
@@ -171,21 +172,55 @@ def _member(host: Host, peer: PeerId) -> MemberEntry:
 
 
 def _encode_decisions(collection: Collection) -> bytes:
-    decided = ((each.submitted, each.decided) for each in collection.uploads())
-    return msgspec.msgpack.encode({submitted.submission: each for submitted, each in decided if submitted and each})
+    """Encode the sponsor's decisions. A withdrawal erases them, so only its dropped or corrected items are named."""
+    decisions = {}
+    for upload in collection.uploads():
+        gone = (
+            tuple(Decision(each, ItemVerdict.OTHER) for each in upload.withdrawn.left_out) if upload.withdrawn else ()
+        )
+        if upload.submitted and (upload.decided or gone):
+            decisions[upload.submitted.submission] = upload.decided or Decided(upload=upload.number, items=gone)
+    return msgspec.msgpack.encode(decisions)
 
 
 def _take_decisions(collection: Collection, campaign: int, decisions: _Decisions) -> bool:
-    """Record a sponsor's decisions in the page's collection, and return whether that knows all their submissions."""
+    """Record a sponsor's decisions in the page's collection, and return whether none needs to be sent again."""
     own = {submission: each for submission, each in decisions.items() if submission >> 32 == campaign}
 
+    def uploads(state: CollectionState) -> list[tuple[Upload, Decided]]:
+        return [(upload, each) for submission, each in own.items() if (upload := state.submitted_as(submission))]
+
     def entries(state: CollectionState) -> list[Decided]:
-        uploads = ((state.submitted_as(submission), each) for submission, each in own.items())
-        found = [(at, _fitted(collection.terms, at, each)) for at, each in uploads if at and not at.withdrawn]
+        found = [(upload, _fitted(collection.terms, upload, each)) for upload, each in uploads(state) if upload.rows]
         return [decided for upload, decided in found if decided != upload.decided]
 
     collection.record(entries)
-    return all(map(collection.state.submitted_as, own))
+    withdrawn = [(upload, each) for upload, each in uploads(collection.state) if upload.withdrawn]
+    for upload, decided in withdrawn:
+        collection.record(partial(_passed_on, upload, decided))
+    may_return = any(collection.undo_until(upload) for upload, _ in withdrawn)
+    return all(map(collection.state.submitted_as, own)) and not may_return
+
+
+def _passed_on(withdrawn: Upload, decided: Decided, state: CollectionState) -> list[Decided]:
+    """Drop what the sponsor has dropped or corrected of a withdrawn upload, where it has moved without a decision."""
+    changed = (each.item for each in decided.items if each.corrections or each.verdict in DROP_REASONS)
+    places = set(range(withdrawn.received.items) if decided.drop_all else changed)
+    origins = {origin for place, origin in enumerate(withdrawn.origins) if place in places}
+    later = (each for each in state.given_by(withdrawn.received.contributor) if each.rows)
+    undecided = [
+        (
+            each,
+            [
+                at
+                for at, origin in enumerate(each.origins)
+                if origin in origins and each.decision_on(at) == Decision(at)
+            ],
+        )
+        for each in later
+        if not (each.decided and each.decided.drop_all)
+    ]
+    return [drop_items(upload, found, ItemVerdict.OTHER.value) for upload, found in undecided if found]
 
 
 def _fitted(terms: Terms, upload: Upload, decided: Decided) -> Decided:

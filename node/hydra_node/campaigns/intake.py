@@ -120,7 +120,7 @@ def take_scores(collection: Collection, campaign: int, scores: Scores) -> None:
 
     def entries(state: CollectionState) -> list[Assessed]:
         uploads = [(each, each.submitted.submission) for each in state.uploads.values() if each.submitted]
-        own = [(upload, at) for upload, at in uploads if at >> 32 == campaign and not upload.withdrawn]
+        own = [(upload, at) for upload, at in uploads if at >> 32 == campaign]
         found = ((upload, with_scores(upload.findings, scored.get(at), scores.reasons)) for upload, at in own)
         return [new for upload, new in found if new != upload.assessed]
 

@@ -135,6 +135,8 @@ def open_collection(
 
     collection = next((each for each in collections.all() if is_served(each.state)), None)
     collection = collection or collections.create(replace(_terms(client, campaign, policy), is_bought=is_bought))
+    if is_bought and not collection.terms.is_bought:  # an earlier release has written it
+        collection.record(lambda _: [replace(collection.terms, is_bought=True)])
     if policy.reference and collection.state.examples is None:
         examples = load_reference(ipfs, policy.columns, Cid.parse(policy.reference))
         collection.add_examples(examples, policy.reference_lineage, policy.reference)

@@ -11,7 +11,10 @@ from hydra_node.collection.entries import (
     AboutUpload,
     Archived,
     ArchiveRemoved,
+    ClipVote,
     Closed,
+    Decided,
+    Decision,
     Drafted,
     Entry,
     Examples,
@@ -39,9 +42,15 @@ def contents(collection: Collection, on_damage: Callable[[str], None]) -> Iterat
     rows: list[tuple[Sequence[Column], StoredRow]] = []
 
     def snapshot(state: CollectionState) -> tuple[()]:
+        times = [
+            *state.texts.removed_at.values(),
+            *(at.withdrawn.time for at in state.uploads.values() if at.withdrawn),
+        ]
         for name in (*NAMES, TABLE_FILE, TEXTS_TABLE_FILE):
             with contextlib.suppress(FileNotFoundError):
-                texts[name] = filesystem.read_shared(collection.path / name)
+                # A table that was open in another program may have outlasted a withdrawal.
+                if name in NAMES or (collection.path / name).stat().st_mtime >= max(times, default=0):
+                    texts[name] = filesystem.read_shared(collection.path / name)
         rows.extend(collection.rows_with_files(state))
         return ()
 
@@ -71,6 +80,7 @@ def merge(collection: Collection, copy: Collection) -> None:
         merged = CollectionState()
         for entry in (*own, *entries):
             merged.apply(entry)
+        entries += _reviews_by_item(state, copy.state, merged)
         # The files come first, so that the record never names one that is missing.
         for columns, row in collection.rows_with_files(merged):
             if not files.is_intact(collection.path, columns, row) and files.is_intact(copy.path, columns, row):
@@ -109,6 +119,35 @@ def _missing_entries(own: Sequence[Entry], state: CollectionState, copy: Collect
     ]
     gone = {each.number for each in uploads if each.withdrawn}
     return [*(each for each in _continuations(own, renumbered) if getattr(each, "upload", 0) not in gone), *parts]
+
+
+def _reviews_by_item(own: CollectionState, theirs: CollectionState, merged: CollectionState) -> Iterator[Entry]:
+    """Give the items in a `merged` state the votes of both sides, and the `own` decisions on those that have moved."""
+    here, there = (
+        {item: (upload, at) for upload in list(side.uploads.values()) for at, item in enumerate(_items_of(upload))}
+        for side in (own, theirs)
+    )
+    for upload in merged.uploads.values():
+        cast: list[ClipVote] = []
+        decided = upload.decided or Decided(upload=upload.number)
+        decisions = {each.item: each for each in decided.items}
+        for place, item in enumerate(_items_of(upload)):
+            for holder, at in filter(None, (here.get(item), there.get(item))):
+                cast += [
+                    replace(each, item=place)
+                    for each in (holder.voted.votes if holder.voted else ())
+                    if each.item == at
+                ]
+            holder, at = here.get(item, (upload, place))
+            if holder.number != upload.number and holder.decided:
+                decided = replace(decided, drop_all=holder.decided.drop_all or decided.drop_all)
+                if holder.decision_on(at) != Decision(at):
+                    decisions[place] = replace(holder.decision_on(at), item=place)
+        if (voted := upload.with_votes(cast)) != upload.with_votes(()):
+            yield voted
+        decided = replace(decided, items=tuple(decisions[each] for each in sorted(decisions)))
+        if decided != (upload.decided or Decided(upload=upload.number)):
+            yield decided
 
 
 def _items_of(upload: Upload) -> list[Hashable]:

@@ -275,16 +275,26 @@ class Voted(AboutUpload, frozen=True, kw_only=True):
     votes: tuple[ClipVote, ...] = ()
 
 
+class VoteCast(AboutUpload, frozen=True, kw_only=True, tag="vote"):
+    """One further vote on a recording of an upload, which does not count if its listener has voted on that before."""
+
+    vote: ClipVote
+
+
 class UploadWithdrawn(AboutUpload, frozen=True, kw_only=True, tag="withdrawn"):
     """The person who gave an upload has taken it back at the Unix `time`, apart from the items that have `stayed`.
 
-    Those are given by their indices, and have become an upload of their own. `selected` is what the upload had in
-    the dataset, as `status.selected` returns it, so that a dataset's identity outlasts the withdrawal.
+    Those are given by their indices, and have become an upload of their own.
+
+    Attributes:
+        selected: What it had in the dataset, as `status.selected` returns it, so that the dataset's identity stays.
+        left_out: The items that the sponsor had dropped or corrected, which a host may move to another upload.
     """
 
     time: int
     stayed: tuple[int, ...] = ()
     selected: tuple[tuple[int, str | None], ...] | None = None
+    left_out: tuple[int, ...] = ()
 
 
 class ArchivePart(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -390,5 +400,5 @@ class Erased(msgspec.Struct, frozen=True):
 
 
 TextEntry = Archived | ArchiveRemoved | Drafted | Written | AuthorsIgnored
-UploadEntry = Items | Arrived | Submitted | Assessed | Screened | Decided | Voted | UploadWithdrawn
+UploadEntry = Items | Arrived | Submitted | Assessed | Screened | Decided | Voted | VoteCast | UploadWithdrawn
 Entry = Terms | Examples | Closed | NextRound | Round | PromptsChanged | ConsentSpoken | UploadEntry | TextEntry

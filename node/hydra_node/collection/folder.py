@@ -16,7 +16,7 @@ import threading
 import time
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
-from itertools import compress
+from itertools import compress, zip_longest
 from pathlib import Path
 
 import msgspec
@@ -250,10 +250,11 @@ class Collection:
                 if upload.submitted and not upload.withdrawn:
                     files.write(self.path, contents)
                     payload = upload.received.payload or upload.submitted.payload
-                    yield Items(upload=number, rows=rows)
-                    yield replace(
-                        upload.received, payload=payload, seconds=files.seconds_of(self.terms, fetched[number])
-                    )
+                    # A row that is stored stays, or no withdrawal would find its files.
+                    yield Items(upload=number, rows=tuple(new or old for new, old in zip_longest(rows, upload.rows)))
+                    lengths = zip_longest(files.seconds_of(self.terms, fetched[number]), upload.received.seconds)
+                    seconds = tuple(new or old or 0.0 for new, old in lengths)
+                    yield replace(upload.received, payload=payload, seconds=seconds)
 
         self.record(lambda state: list(entries(state)), is_atomic=True)
 
@@ -406,8 +407,15 @@ class Collection:
         }:
             filesystem.write_private(folder / _TEXTS_FILE, msgspec.json.encode(texts))
         state = self.state
-        selected = status.selected(status.statuses(state, upload, ended=state.campaigns if state.is_closed else ()))
-        return UploadWithdrawn(upload=upload.number, time=int(time.time()), stayed=stayed, selected=selected)
+        found = status.statuses(state, upload, ended=state.campaigns if state.is_closed else ())
+        is_changed = (each.is_decided and bool(each.omission or each.corrections) for each in found)
+        return UploadWithdrawn(
+            upload=upload.number,
+            time=int(time.time()),
+            stayed=stayed,
+            selected=status.selected(found),
+            left_out=tuple(compress(range(len(found)), is_changed)),
+        )
 
     def _with_final_pay(self, upload: Upload) -> Upload:
         """Mark an upload as paid if its campaign has closed, which then pays for it even if it is withdrawn."""
@@ -439,8 +447,10 @@ class Collection:
         # The tables have the texts, and are written again. So may the temporary file of a writer that was killed.
         folders = {self.path, *((self.path / name).parent for name in erased_files)}
         temporary = self.path.rglob(_TEMPORARY) if is_rare else (at for each in folders for at in each.glob(_TEMPORARY))
-        for path in (self.path / TABLE_FILE, self.path / TEXTS_TABLE_FILE, *temporary):
+        for path in temporary:
             filesystem.remove(path)
+        for name in (TABLE_FILE, TEXTS_TABLE_FILE):
+            filesystem.discard(self.path / name)  # Windows keeps one that is open in Excel, until `tables` replaces it
         gone = {each for each in erased_files if not state.has_clip(each)}
         with self._reading:
             if is_rare:

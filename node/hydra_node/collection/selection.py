@@ -1,7 +1,7 @@
 """List the items that a collection's dataset has, and count those that it leaves out. `status` has the rules."""
 
 import hashlib
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 
 import msgspec
@@ -59,12 +59,24 @@ def count_withdrawn(state: CollectionState) -> tuple[int, int]:
 def _selection(index: ItemIndex, network: str, uploads: Sequence[IndexedUpload]) -> str:
     """Return a hash of what the review has chosen, with withdrawn uploads as they were; see `Manifest.selection`."""
     state, number = index.collection.state, index.collection.number
-    chosen = [(each.submission, status.selected(each.items)) for each in uploads]
-    chosen += [
-        (each.id_in(number), _selected_before(state, each)) for each in index.collection.uploads() if each.withdrawn
-    ]
-    choice = sorted((each for each in chosen if each[1]), key=lambda each: each[0])
+    chosen = {each.upload.number: status.selected(each.items) for each in uploads}
+    chosen |= {each.number: _selected_before(state, each) for each in index.collection.uploads() if each.withdrawn}
+    by_arrival = defaultdict[int, dict[int, str | None]](dict)  # an item that moves stays under its first upload
+    for upload in map(state.uploads.__getitem__, sorted(chosen)):
+        selected = dict(chosen[upload.number])
+        for place, (commitment, first_place) in enumerate(upload.origins):
+            first = state.uploads.get(state.commitments.get((upload.received.contributor, commitment), 0), upload)
+            if place in selected:
+                by_arrival[first.id_in(number)][first_place] = selected[place]
+            elif upload.received.origins and _is_left_out(upload, place):
+                by_arrival[first.id_in(number)].pop(first_place, None)
+    choice = [(submission, sorted(each.items())) for submission, each in sorted(by_arrival.items()) if each]
     return hashlib.sha256(msgspec.json.encode([network, number, *choice])).hexdigest()
+
+
+def _is_left_out(upload: Upload, place: int) -> bool:
+    """Return whether the review has left out an unselected item, which may instead have waited for a check."""
+    return not upload.withdrawn or place in upload.withdrawn.left_out
 
 
 def _selected_before(state: CollectionState, upload: Upload) -> tuple[tuple[int, str | None], ...]:

@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from msgspec import Struct, json
@@ -15,6 +15,7 @@ from hydra_node.collection.entries import (
     Arrived,
     Assessed,
     AuthorsIgnored,
+    ClipVote,
     Closed,
     ConsentSpoken,
     Decided,
@@ -34,6 +35,7 @@ from hydra_node.collection.entries import (
     Terms,
     TextEntry,
     UploadWithdrawn,
+    VoteCast,
     Voted,
     Written,
 )
@@ -42,7 +44,7 @@ from hydra_node.collection.texts import TextBook
 FIRST_OWN_NUMBER = 100_000
 """Where the submission numbers of uploads that no chain has begin. The contract's numbers stay far below."""
 _NUMBERS_PER_CAMPAIGN = 1_000_000
-_Change = Submitted | Assessed | Screened | Decided | Voted | UploadWithdrawn
+_Change = Submitted | Assessed | Screened | Decided | Voted | VoteCast | UploadWithdrawn
 
 
 def submission_number(submission_id: int, collection: int) -> int:
@@ -113,6 +115,13 @@ class Upload(Struct, frozen=True):
         decisions = self.decided.items if self.decided else ()
         at = bisect_left(decisions, place, key=lambda each: each.item)
         return decisions[at] if at < len(decisions) and decisions[at].item == place else Decision(place)
+
+    def with_votes(self, further: Iterable[ClipVote]) -> Voted:
+        """Return the upload's votes with some `further` ones. Of one listener's votes on one item, the first holds."""
+        cast = [*(self.voted.votes if self.voted else ()), *further]
+        return Voted(
+            upload=self.number, votes=tuple(sorted({(at.item, at.listener): at for at in cast[::-1]}.values()))
+        )
 
     def awaits_result(self, running: Collection[int]) -> bool:
         """Return whether one of the `running` campaigns of its collection, given by ID, may still score the upload."""
@@ -371,6 +380,8 @@ class CollectionState:
             for key in self._answered_by(upload):
                 self._answers[key] = tuple((Counter(self._answers.get(key)) - giver).elements())
         self._set(_updated(upload, entry))
+        if isinstance(entry, Assessed) and upload.withdrawn:  # its items may have moved to others
+            self.changes += self._by_contributor[upload.received.contributor]
 
     def _receive(self, entry: Arrived, content: Items | None) -> None:
         number, earlier = entry.upload, self.uploads.get(entry.upload)
@@ -412,8 +423,8 @@ def _updated(upload: Upload, entry: _Change) -> Upload:
             return replace(upload, assessed=replace(upload.findings, items=tuple(found)))
         case Decided():
             return upload if upload.withdrawn else replace(upload, decided=_sorted(entry))
-        case Voted():
-            return replace(upload, voted=entry)
+        case Voted() | VoteCast():
+            return replace(upload, voted=entry if isinstance(entry, Voted) else upload.with_votes([entry.vote]))
         case UploadWithdrawn():
             return replace(upload, withdrawn=entry, rows=(), decided=None)
 

@@ -25,7 +25,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from hydra_node.collection.entries import ClipVote, Decision, ItemFindings, StoredRow, Terms, Written
+from hydra_node.collection.entries import Assessed, ClipVote, Decision, ItemFindings, StoredRow, Terms, Written
 from hydra_node.collection.state import CollectionState, Upload
 from hydra_node.collection.texts import ORGANIZER, TextState, Transcript
 from hydra_node.datasets.annotations import marks
@@ -83,6 +83,7 @@ class ItemStatus(Struct, frozen=True, kw_only=True):
         flags: What the searches for harmful text and personal data have found.
         seconds: The length of its recording, which is 0 if it has none, and None if only its file can tell.
         measures: What a validator has measured of its recording.
+        is_decided: Whether the sponsor has dropped, restored or corrected it.
         needs_votes: Whether listeners can still decide about it.
     """
 
@@ -98,6 +99,7 @@ class ItemStatus(Struct, frozen=True, kw_only=True):
     votes_against: int
     seconds: float | None
     measures: ClipMeasures | None
+    is_decided: bool
     needs_votes: bool
 
     @property
@@ -120,16 +122,15 @@ def statuses(state: CollectionState, upload: Upload, ended: Container[int]) -> t
         upload: An upload that is not withdrawn.
         ended: The IDs of those of the collection's campaigns that will score nothing more.
     """
-    terms = state.terms
-    assert terms is not None
-    gate = _Gate(state, terms, upload, is_final(state, upload, ended) or upload.is_carried_over)
+    assessed = _with_inherited_scores(state, upload)
+    gate = _Gate(state, upload, assessed, is_final(state, upload, ended) or upload.is_carried_over)
     decisions = {each.item: each for each in upload.decided.items} if upload.decided else {}
     votes: dict[int, list[str]] = {}
     for vote in counted_votes(state, upload):
         votes.setdefault(vote.item, []).append(vote.verdict)
     return tuple(
         gate.status(index, found, decisions.get(index, _UNDECIDED), votes.get(index, ()))
-        for index, found in enumerate(upload.findings.items)
+        for index, found in enumerate(assessed.items)
     )
 
 
@@ -180,7 +181,33 @@ def written_text(terms: Terms, row: StoredRow) -> str:
 
 
 _UNDECIDED = Decision(0)
+_NO_VERDICTS = ("", "payload-unavailable")  # the rejections of an upload that say nothing against its items
 _Outcome = tuple[ItemState | None, str, str]  # an `ItemStatus`'s state, reason and omission
+
+
+def _with_inherited_scores(state: CollectionState, upload: Upload) -> Assessed:
+    """Return an upload's findings. If no campaign has it, its items have the scores of the last upload that one had.
+
+    Those scores may arrive after the items have moved, and a withdrawal must not be a way around them.
+    """
+    own = upload.findings
+    if upload.submitted or not upload.received.origins:
+        return own
+    earlier = (each for each in state.given_by(upload.received.contributor) if each.number < upload.number)
+    holders = (each for each in earlier if each.submitted and upload.origins[0] in each.origins)
+    last = max(holders, key=lambda each: each.number, default=None)
+    if last is None or last.findings.paid_wei is None:
+        return own
+    scored = dict(zip(last.origins, last.findings.items, strict=True))
+    inherited = ((found, scored.get(origin, found)) for origin, found in zip(upload.origins, own.items, strict=True))
+    is_refused = last.findings.rejection not in _NO_VERDICTS
+    items = tuple(
+        replace(found, score=final.score, score_reason=final.score_reason)
+        if is_refused or final.score or final.score_reason
+        else found
+        for found, final in inherited
+    )
+    return replace(own, items=items, rejection=last.findings.rejection if is_refused else own.rejection)
 
 
 def _lacks_words(entry: Written) -> bool:
@@ -190,8 +217,10 @@ def _lacks_words(entry: Written) -> bool:
 class _Gate:
     """Applies this module's rules to the items of one upload, which may need no score in order to count."""
 
-    def __init__(self, state: CollectionState, terms: Terms, upload: Upload, needs_no_score: bool) -> None:
-        self._state, self._terms, self._upload, self._assessed = state, terms, upload, upload.findings
+    def __init__(self, state: CollectionState, upload: Upload, assessed: Assessed, needs_no_score: bool) -> None:
+        assert state.terms is not None
+        terms = state.terms
+        self._state, self._terms, self._upload, self._assessed = state, terms, upload, assessed
         self._sentence, self._has_recordings = terms.text_column, terms.has_recordings
         self._needs_no_score = needs_no_score and bool(upload.rows) and not terms.is_bought
         self._drop_all = upload.decided.drop_all if upload.decided else None
@@ -235,6 +264,7 @@ class _Gate:
             votes_against=len(against),
             seconds=self._seconds(index, measures),
             measures=measures,
+            is_decided=bool(is_decided),
             needs_votes=bool(given and measures and found.advice == "" and is_open and not is_decided),
         )
 
@@ -254,7 +284,7 @@ class _Gate:
 
     def _lacks_score(self, found: ItemFindings) -> bool:
         # A score of 0 without a reason only says that the final scores have left the item out.
-        is_passed_over = self._assessed.rejection in ("", "payload-unavailable")
+        is_passed_over = self._assessed.rejection in _NO_VERDICTS
         return self._needs_no_score and is_passed_over and not (found.score or found.score_reason)
 
     def _by_validators(self, found: ItemFindings, given: StoredRow) -> _Outcome | None:

@@ -70,7 +70,7 @@ class Transcript(Struct, frozen=True):
         given = {author: each.text for author, each in latest.items() if each.text is not None}
         texts = {given[ORGANIZER]} if ORGANIZER in given else set(given.values())
         text = next(iter(texts)) if len(texts) == 1 else ""
-        if text and ORGANIZER not in given and (found := personal_data.find(text)):
+        if text and ORGANIZER not in given and (found := _find_personal_data(text)):
             return cls(drafts, tuple(latest.values()), TextState.WITHHELD, personal_data=tuple(sorted(map(str, found))))
         if len(texts) != 1:
             state = TextState.DISPUTED if texts else TextState.WAITING
@@ -198,6 +198,11 @@ class TextBook:
         for index, part in enumerate(self.recordings[key].parts[first:], first):
             self.places.setdefault(part.clip, (order, key, index))
             self.changes.append(part.clip)
+
+
+def _find_personal_data(text: str) -> set[personal_data.PersonalData]:
+    """Search a text also as a dataset has it, where no mark such as [pause] divides a number."""
+    return {kind for each in {text, marks.remove(text)} for kind in personal_data.find(each)}
 
 
 def _is_answer(entry: Written | None) -> bool:

@@ -1,7 +1,6 @@
 """Keep a host's folder in order: erase withdrawn items and needless copies, mend records, and note credits."""
 
 import asyncio
-import logging
 import time
 from collections.abc import Callable
 from functools import partial
@@ -13,21 +12,21 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc import hosted_url
 from hydra_node.collection.review import earlier
-from hydra_node.errors import HydraError
 from hydra_node.hosting.folder import HostFolder
+from hydra_node.hosting.recovery.backups import discard_killed_backups
 from hydra_node.hosting.recovery.chain_record import ChainRecord
 from hydra_node.ipfs.blockstore.erasure import erase
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.storage.withdrawals import withdrawn_from
 from hydra_node.system.sandbox import scratch
+from hydra_node.tasks.retries import EVERY_ROUND
+from hydra_node.tasks.runner import Runner
 
 INTERVAL_SECONDS = 10.0
 _SERVICES_STORES = "*/nodes/*/*/store"
 _STORES = ("nodes/*/*/store", f"host/{_SERVICES_STORES}")  # the owner's and the services', within the owner's home
 _REVIEWS = ("reviews", "host/page/nodes/*/*/reviews")
-
-_log = logging.getLogger(__name__)
 
 
 def tidy_collections(folder: HostFolder) -> None:
@@ -113,17 +112,14 @@ def copy_credits(folder: HostFolder, history: EventStore) -> None:
 async def keep_in_order(folder: HostFolder, client: ChainClient) -> None:
     """Do all of the above at intervals, until canceled. A node may fetch an item just as it is withdrawn."""
     history = await asyncio.to_thread(lambda: client.history)  # opening it asks the chain, which this loop serves
-    steps = (
-        partial(copy_credits, folder, history),
-        partial(tidy_collections, folder),
-        partial(erase_withdrawn, folder, partial(awaits_scores, client)),
-        partial(release_scored, folder, history, set()),
-        scratch.delete_abandoned,  # a killed command may have left copies there, which no withdrawal would reach
-    )
-    while True:
-        for step in steps:
-            try:
-                await asyncio.to_thread(step)
-            except (HydraError, OSError) as error:
-                _log.warning("tidying the collections is delayed: %s", error)
-        await asyncio.sleep(INTERVAL_SECONDS)
+    steps = {
+        "noting the credits": partial(copy_credits, folder, history),
+        "tidying the collections": partial(tidy_collections, folder),
+        "erasing withdrawn items": partial(erase_withdrawn, folder, partial(awaits_scores, client)),
+        "deleting needless copies": partial(release_scored, folder, history, set()),
+        # A killed command may have left copies there, which no withdrawal would reach.
+        "emptying the temporary folder": scratch.delete_abandoned,
+        "deleting unfinished backups": partial(discard_killed_backups, folder),
+    }
+    in_threads = {name: partial(asyncio.to_thread, step) for name, step in steps.items()}
+    await Runner[str](EVERY_ROUND).repeat(in_threads, INTERVAL_SECONDS)

@@ -210,7 +210,7 @@ def test_a_campaign_without_a_result_keeps_its_clips_and_says_which_nobody_score
 
     clock = host.folder.path / "chain/time"
     clock.write_bytes(2 * (int.from_bytes(clock.read_bytes()[:8]) + 20 * 86_400).to_bytes(8))  # past every deadline
-    cut_in_half(*host.home.rglob("reviews/*.sqlite"))
+    assert not list(host.home.rglob("reviews")), "a review has no database that could be lost"
     host.network.start()
     with contextlib.suppress(HydraError):  # it may have ended by itself
         host.owner.campaign(1).cancel()

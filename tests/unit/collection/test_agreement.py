@@ -154,7 +154,7 @@ class World:
         is_decided = item.verdict or item.correction or max(map([*counted.values()].count, ("keep", "cut_off"))) >= 2
         ask(action="vote", ticket=clip["ticket"], verdict=verdict, text=text)
         item.votes[name] = "skip" if is_decided else verdict
-        if text:
+        if text and not is_decided:
             if not self.model.heard(item):
                 item.texts |= {other: item.sentence for other, vote in counted.items() if vote == "keep"}
             item.texts[name] = text

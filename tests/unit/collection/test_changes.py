@@ -18,6 +18,7 @@ from hydra_node.collection.entries import (
     Items,
     Round,
     Submitted,
+    VoteCast,
     Voted,
 )
 from hydra_node.collection.folder import MAX_UNDOS, SET_ASIDE_SECONDS, CollectionClosedError, Collections
@@ -232,3 +233,19 @@ def test_an_upload_from_before_a_new_chain_counts_while_it_waits_for_its_check(c
     give(collection, "after")
     [item] = Review(index_of(collection, frozenset([1]))).items(state="kept")
     assert (item.row["text"], item.check.result) == ("before", "unscored")
+
+
+def test_a_merge_keeps_the_own_decisions_and_both_sides_votes_on_items_that_have_moved(collection, tmp_path):
+    give_all(collection, "abc")
+    shutil.copytree(tmp_path / "host", tmp_path / "there")
+    there = Collections(tmp_path / "there").get(1)
+    there.record(lambda _: [VoteCast(upload=1, vote=ClipVote(1, "bola", "other"))])
+    there.withdraw_items(1, [0])
+    collection.record(lambda _: [VoteCast(upload=1, vote=ClipVote(1, "chidi", "other"))])
+    mended = (Correction("text", "c", "see"),)
+    decide(collection, 1, Decision(1, "cut_off"), Decision(2, corrections=mended))
+    for _ in range(2):
+        copies.merge(collection, there)
+        [rest] = (each for each in collection.uploads() if each.rows)
+        assert rest.decided.items == (Decision(0, "cut_off"), Decision(1, corrections=mended))
+        assert rest.voted.votes == (ClipVote(0, "bola", "other"), ClipVote(0, "chidi", "other"))

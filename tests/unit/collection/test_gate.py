@@ -8,15 +8,17 @@ import pytest
 from msgspec.structs import replace
 
 from hydra_node import Client, Config
-from hydra_node.campaigns import editing
+from hydra_node.campaigns import editing, intake
 from hydra_node.collection import parts
-from hydra_node.collection.entries import Assessed, ItemFindings, Items
+from hydra_node.collection.entries import Assessed, ItemFindings, Items, Submitted
 from hydra_node.collection.index import final_index, index_of
 from hydra_node.collection.review.submissions import Review
 from hydra_node.collection.selection import count_withdrawn
 from hydra_node.collection.texts import ORGANIZER, TextState
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.protocol.campaigns.scores import Scores
 from tests.support.collections import add_archive, create, give, give_all, offer
+from tests.support.reviews import select
 
 ADA, NUMBER = "0x" + "a" * 40, "call me on +234 803 123 4567"
 
@@ -157,3 +159,49 @@ def test_no_cell_of_a_table_is_a_formula_under_either_separator(collection, text
     parts.write_texts(collection, *add_archive(collection, 1), {"eve": text})
     table = io.StringIO(parts.to_csv(parts.list_parts(collection.state)).decode("utf-8-sig"))
     assert not any(cell.startswith((*"=+-@",)) for row in csv.reader(table, delimiter=separator) for cell in row)
+
+
+def test_a_mark_does_not_hide_a_number(collection):
+    _, number = heard(collection, "good morning", eve="card 4111 1111 [pause] 1111 1111")
+    assert [each.state for each in Review(final_index(collection)).items(number)] == ["withheld"]
+
+
+@pytest.mark.parametrize("is_undone", [False, True])
+def test_a_withdrawal_is_no_way_around_the_final_scores(collection, is_undone):
+    give_all(collection, ["a copy", "fine", "spare"], ADA)
+    checked = Assessed(upload=1, items=(ItemFindings(advice=""),) * 3, is_checked=True)
+    collection.record(lambda _: [Submitted(upload=1, submission=2**32 + 1), checked])
+    collection.close()
+    collection.withdraw_items(1, [0, 1, 2] if is_undone else [2])
+    review = Review(final_index(collection))
+    assert len(review.items()) == (0 if is_undone else 2)
+    scored = {
+        "id": 2**32 + 1,
+        "contributor": ADA,
+        "buckets": b"\0\1\1",
+        "reasons": b"\1\0\0",
+        "fault": "",
+        "amount": "2",
+    }
+    intake.take_scores(collection, 1, Scores.read({"rule": "", "reasons": ["", "duplicate"], "submissions": [scored]}))
+    if is_undone:
+        collection.undo_withdrawal(1)
+    assert [(each.state, each.reason) for each in review.items()][:2] == [("rejected", "duplicate"), ("kept", "")]
+
+
+def test_only_the_sponsor_changes_a_datasets_identity(collection):
+    give_all(collection, "abc", ADA)
+    give(collection, "d", ADA)
+    collection.record(lambda _: [Assessed(upload=2, items=(ItemFindings(advice=""),), is_checked=True)])
+    collection.close()
+    index = final_index(collection)
+    before = select(index)[0].selection
+    for change in (
+        lambda: collection.withdraw([2]),
+        lambda: collection.undo_withdrawal(2),
+        lambda: collection.withdraw_items(1, [0]),
+    ):
+        change()
+        assert select(index)[0].selection == before
+    Review(index).drop(Review(index).submissions()[-1].number, [0])
+    assert select(index)[0].selection != before

@@ -185,3 +185,12 @@ def test_corrections_and_reasons_are_shown(texts: Delivered) -> None:
     assert [(item.index, item.reason) for item in review.items(state="dropped")] == [(2, "cut off")]
     with pytest.raises(HydraError, match="no reason 'keep'"):
         review.drop(2, reason="keep")
+
+
+def test_a_withdrawal_erases_a_file_that_the_final_scores_have_rejected(tmp_path: Path) -> None:
+    delivered = deliver(tmp_path, write_recordings(tmp_path / "clips"), ".x", is_open=True)
+    score(delivered, "x.")
+    delivered.store()
+    delivered.history.emit(Revoked, job_id=1, submission_id=FIRST)
+    intake.take_withdrawals(delivered.collection, delivered.history)
+    assert not list(tmp_path.rglob("*.flac"))

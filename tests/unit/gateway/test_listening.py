@@ -1,5 +1,6 @@
 """Listeners on a host's page: who hears what, what votes decide, and how they travel to the sponsor."""
 
+import contextlib
 import csv
 import time
 from collections.abc import Callable, Iterator
@@ -397,3 +398,54 @@ def test_nobody_hears_a_clip_once_the_chain_has_its_withdrawal(page: Page) -> No
     assert "Sentence number 0." in str(page.ask(listener, "listen"))
     page.campaign.history.emit(Revoked, job_id=1, submission_id=FIRST)
     assert "Sentence number 0." not in str(page.ask(listener, "listen"))
+
+
+def test_a_listener_can_mend_only_the_last_answer_also_after_a_restart(page: Page, clock) -> None:
+    eve, issued = page.join("Eve"), []
+    while clip := page.ask(eve, "listen"):
+        clock.now += 2
+        page.ask(eve, "vote", ticket=clip["ticket"], verdict="keep")
+        issued.append(clip["ticket"])
+    for _ in range(2):
+        for ticket in issued[:-1]:
+            with pytest.raises(HydraError, match="not waiting"):
+                page.ask(eve, "vote", ticket=ticket, verdict="keep", text="other words")
+        page.ask(eve, "vote", ticket=issued[-1], verdict="keep", text="other words")
+        page.api = listening.ListeningApi(page.campaign.history, page.campaign.collections, page.book)
+
+
+@pytest.mark.parametrize("has_voted", [False, True])
+def test_a_listeners_text_does_not_overrule_the_sponsor(page: Page, has_voted: bool) -> None:
+    eve = page.join("Eve")
+    ticket = page.ask(eve, "listen")["ticket"]
+    if has_voted:
+        page.ask(eve, "vote", ticket=ticket, verdict="keep")
+    page.campaign.page.review.restore(1, [0])
+    with pytest.raises(HydraError, match="not waiting") if has_voted else contextlib.nullcontext():
+        page.ask(eve, "vote", ticket=ticket, verdict="keep", text="other words")
+    assert page.campaign.page.review.items(1)[0].row["transcription"] == "Sentence number 0."
+
+
+@pytest.mark.parametrize("is_undone", [False, True])
+async def test_a_withdrawal_does_not_rid_an_item_of_a_members_decision(campaign: Campaign, is_undone: bool) -> None:
+    node, hosted, bought = (await campaign.connect())("sponsor"), campaign.page.collection, campaign.sponsor.collection
+    campaign.sponsor.review.drop(2, [0])
+    campaign.sponsor.review.correct(2, 1, "What was said.")
+    moved = hosted.withdraw_items(2, [0, 1, 2, 3] if is_undone else [3])
+    bought.withdraw([2])
+    assert await exchange.exchange_reviews(node, bought, 1)
+    moved = hosted.undo_withdrawal(2) if is_undone else moved
+    assert await exchange.exchange_reviews(node, bought, 1)
+    assert [each.state for each in campaign.page.index.get(moved.number).items][:3] == ["dropped", "dropped", "kept"]
+
+
+async def test_a_table_that_cannot_be_written_holds_up_no_check(page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(keeper, "serve_reviews", AsyncMock())
+    monkeypatch.setattr(keeper.CollectionTables, "write", Mock(side_effect=PermissionError("it is open")))
+    monkeypatch.setattr(rounds, "close_if_over", Mock())
+    monkeypatch.setattr(intake, "receive_checks", asked := AsyncMock())
+    monkeypatch.setattr(intake, "repeat_update", lambda update, is_over: update())
+    collections = page.campaign.collections
+    collections.create(replace(page.campaign.page.collection.terms, campaign=2))
+    await keeper.keep_collections(Mock(), Mock(history=page.campaign.history), collections, page.book)
+    assert [call.args[3].number for call in asked.await_args_list] == [1, 2]

@@ -313,10 +313,8 @@ class Review:
 
     def _summarize(self, indexed: IndexedUpload, comparisons: Comparisons) -> ReviewedSubmission:
         upload = indexed.upload
-        states = Counter(each.state for each in indexed.items)
-        by_validators = (
-            each.advice if each.score_reason is None else each.score_reason for each in upload.findings.items
-        )
+        states, findings = Counter(each.state for each in indexed.items), [each.findings for each in indexed.items]
+        by_validators = (each.advice if each.score_reason is None else each.score_reason for each in findings)
         reasons = Counter(filter(None, by_validators))
         unchecked = reasons.pop("unchecked", 0)
         explained = ", ".join(f"{count} {reason.replace('-', ' ')}" for reason, count in reasons.most_common())

@@ -13,8 +13,7 @@ import time
 from collections import Counter
 from typing import NamedTuple
 
-from hydra_node.collection.entries import ClipVote, Voted
-from hydra_node.collection.folder import Collection
+from hydra_node.collection.entries import ClipVote, VoteCast
 from hydra_node.collection.index import IndexedItem, ItemIndex
 from hydra_node.collection.state import CollectionState, Upload
 from hydra_node.collection.status import AGREEING_VOTES, ItemVerdict, statuses
@@ -55,6 +54,7 @@ class ListeningQueue:
 
     def __init__(self) -> None:
         self._held: dict[int, dict[str, HeldClip]] = {}  # by the collection's number, and by account
+        self._last: dict[tuple[int, str], str] = {}  # the clip that each listener was given last, by the same
         self._lock = threading.Lock()
 
     def assign(self, index: ItemIndex, account: str) -> HeldClip | None:
@@ -84,12 +84,14 @@ class ListeningQueue:
             item = index.next_to_hear(is_wanted, is_random=(len(own) + 1) % RANDOM_EVERY == 0)
             if item:
                 held[account] = HeldClip(_clip_of(state, item), now)
+                self._last[index.collection.number, account] = held[account].clip
             return held.get(account)
 
-    def is_last(self, collection: Collection, account: str, clip: str) -> bool:
-        """Return whether a listener has asked for no other recording since this one, as far as this queue knows."""
-        last = self._held.get(collection.number, {}).get(account)
-        return last is None or last.clip == clip
+    def is_last(self, index: ItemIndex, account: str, clip: str) -> bool:
+        """Return whether a listener has voted on a recording, and has been given no other since. Blocking."""
+        vote = vote_on(index.collection.state, clip, account)
+        is_newest = vote is not None and vote.time == max(each.time for each in [vote, *index.votes_of(account)])
+        return is_newest and self._last.get((index.collection.number, account), clip) == clip
 
 
 def require_rested(skipped: list[bool]) -> None:
@@ -120,7 +122,7 @@ def cast_vote(index: ItemIndex, account: str, clip: str, verdict: ItemVerdict) -
         HydraError: The person has voted on the recording before, or it is withdrawn.
     """
 
-    def entries(state: CollectionState) -> list[Voted]:
+    def entries(state: CollectionState) -> list[VoteCast]:
         if not awaits_vote(state, clip, account):
             raise not_waiting()
         found = state.items_with(clip)
@@ -129,7 +131,7 @@ def cast_vote(index: ItemIndex, account: str, clip: str, verdict: ItemVerdict) -
         ]
         upload, place = (undecided or found)[0]
         vote = ClipVote(place, account, (verdict if undecided else ItemVerdict.SKIP).value, int(time.time()))
-        return [Voted(upload=upload.number, votes=tuple(sorted((*_votes(upload), vote))))]
+        return [VoteCast(upload=upload.number, vote=vote)]
 
     index.collection.record(entries)
 

@@ -1,6 +1,7 @@
 """What a host's page does for its collections by itself: it records the news of others, and writes their tables."""
 
 import asyncio
+from functools import partial
 
 from hydra_node.campaigns import intake, rounds
 from hydra_node.campaigns.exchange import serve_reviews
@@ -11,6 +12,10 @@ from hydra_node.collection.folder import Collection, Collections
 from hydra_node.collection.tables import CollectionTables
 from hydra_node.gateway.people.store import PeopleStore, PersonState
 from hydra_node.p2p.host import Host
+from hydra_node.tasks.retries import RetryRule
+from hydra_node.tasks.runner import Runner
+
+_RETRIES = RetryRule(first_seconds=intake.MIN_PAUSE_SECONDS, max_seconds=intake.MAX_PAUSE_SECONDS)
 
 
 async def keep_collections(host: Host, client: ChainClient, collections: Collections, book: PeopleStore) -> None:
@@ -20,6 +25,7 @@ async def keep_collections(host: Host, client: ChainClient, collections: Collect
     Members who sponsor a campaign get its votes, and their decisions are recorded too.
     """
     history = client.history
+    runner = Runner[str](_RETRIES)  # so that a table which is open in a spreadsheet holds up nothing else
     seen: dict[int, object] = {}
     tables: dict[int, CollectionTables] = {}
 
@@ -30,25 +36,26 @@ async def keep_collections(host: Host, client: ChainClient, collections: Collect
         if seen.get(number) != events:
             intake.take_submissions(collection, history)
             seen[number] = events
-        ended = rounds.ended_campaigns(history, collection)
+
+    def write_tables(collection: Collection) -> None:
+        number, ended = collection.number, rounds.ended_campaigns(history, collection)
         if number not in tables or tables[number].ended != ended:
             tables[number] = CollectionTables(collection, ended)
         tables[number].write()
 
-    def update_all() -> list[tuple[int, Collection]]:
-        ignore_removed(collections, book)
-        found = collections.all()
-        for collection in found:
-            update(collection)
-        waiting = (each for each in found if each.state.unchecked)
-        return [(campaign, each) for each in waiting for campaign in rounds.running_campaigns(history, each)]
-
-    async def update_and_ask() -> None:
-        for campaign, collection in await asyncio.to_thread(update_all):
+    async def follow(collection: Collection) -> None:
+        await asyncio.to_thread(update, collection)
+        for campaign in rounds.running_campaigns(history, collection):
             await intake.receive_checks(client, host, campaign, collection)
 
+    async def update_all() -> None:
+        await runner.attempt("noting who is removed", partial(asyncio.to_thread, ignore_removed, collections, book))
+        for each in await asyncio.to_thread(collections.all):
+            await runner.attempt(f"following collection {each.path.name}", partial(follow, each))
+            await runner.attempt(f"writing the tables in {each.path}", partial(asyncio.to_thread, write_tables, each))
+
     await serve_reviews(host, history, collections)
-    await intake.repeat_update(update_and_ask, is_over=lambda: False)
+    await intake.repeat_update(update_all, is_over=lambda: False)
 
 
 def ignore_removed(collections: Collections, book: PeopleStore) -> None:

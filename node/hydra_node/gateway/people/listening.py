@@ -121,23 +121,24 @@ class ListeningApi:
         if verdict is not ItemVerdict.SKIP and age < 0:
             raise HydraError(PLAY_FIRST)
         text = asked.text if verdict is ItemVerdict.KEEP else None
+        index = rounds.current_index(self._history, collection)
+        found = [each.items[place] for upload, place in state.items_with(clip) if (each := index.get(upload.number))]
         if earlier := votes.vote_on(state, clip, account):
             # If the answer to a vote is lost, the listener sends the text again, perhaps mended.
-            if (
-                text is None
-                or earlier.verdict != ItemVerdict.KEEP
-                or not self._queue.is_last(collection, account, clip)
-            ):
+            is_open = earlier.verdict == ItemVerdict.KEEP and not any(each.is_decided for each in found)
+            if text is None or not (is_open and self._queue.is_last(index, account, clip)):
                 raise votes.not_waiting()
             _correct(collection, read, account, text)
             return
-        if text is not None:
+        if not any(each.needs_votes for each in found):  # others or the sponsor have decided meanwhile
+            verdict = ItemVerdict.SKIP
+        elif text is not None:
             _correct(collection, read, account, text)
         elif verdict is ItemVerdict.WRONG_WORDS and clean_text(read.shown) != clean_text(read.sentence):
             # A vote against somebody's correction must not drop the clip, or one false text would make others drop it.
             parts.write_texts(collection, clip, {account: read.sentence})
             verdict = ItemVerdict.SKIP
-        votes.cast_vote(rounds.current_index(self._history, collection), account, clip, verdict)
+        votes.cast_vote(index, account, clip, verdict)
 
 
 class _ReadClip(NamedTuple):

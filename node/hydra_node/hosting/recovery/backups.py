@@ -45,7 +45,7 @@ def write_backup(folder: HostFolder, record: ChainRecord, file: Path, report: Li
     The file appears only when it is complete, and only its owner can read it. What a killed backup has left is deleted
     first.
     """
-    _discard_killed_backups(folder)
+    discard_killed_backups(folder)
     for each in file.parent.glob(f"{_PACKING}*/{_UNFINISHED}"):  # perhaps from another home
         _discard_if_abandoned(each.parent)
     with _packing_folder(folder, file.parent) as scratch:
@@ -85,7 +85,7 @@ def _packing_folder(folder: HostFolder, parent: Path) -> Iterator[Path]:
             filesystem.discard(note)
 
 
-def _discard_killed_backups(folder: HostFolder) -> None:
+def discard_killed_backups(folder: HostFolder) -> None:
     for note in (folder.run_folder / _NOTES).glob("[!.]*"):
         with contextlib.suppress(FileNotFoundError):  # its backup has just ended
             scratch = Path(os.fsdecode(filesystem.read_shared(note)), _PACKING + note.name)
@@ -171,7 +171,7 @@ def _restore_speakers(unpacked: HostFolder, home: Path) -> None:
 
 def discard_unfinished(folder: HostFolder) -> None:
     """Delete the keys and voices that the killed backups and restores of a host have left behind."""
-    _discard_killed_backups(folder)
+    discard_killed_backups(folder)
     discard_unpacked(folder)
 
 

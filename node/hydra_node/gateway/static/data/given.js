@@ -71,7 +71,8 @@ function article(collection) {
 
 /** @param {Collection} collection */
 function summary({ uploads }, total, leftOut) {
-  if (uploads.every((each) => each.is_final))
+  const isJudged = (upload) => upload.is_final && upload.items.every((item) => item.state !== "received");
+  if (uploads.every((each) => each.withdrawal || isJudged(each)))
     return t("{count} of {total} accepted.", { count: total - leftOut, total });
   const parts = [t("The organizer has it."), t("Items: {count}.", { count: total })];
   return [...parts, leftOut ? t("Left out: {count}.", { count: leftOut }) : ""].join(" ");
