@@ -7,16 +7,19 @@ A hash confirms a guess of its row. The file therefore lies only beside the mode
 """
 
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
-import numpy as np
-from numpy.typing import NDArray
 
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.system import filesystem
 
+if TYPE_CHECKING:  # the records of jobs have a `Sides`, and quick commands read those
+    import numpy as np
+    from numpy.typing import NDArray
+
 SIDES_FILE = "sides.msgpack"
-_KEY = np.dtype("<u8")
+_KEY, _KEY_BYTES = "<u8", 8
 
 
 class Sides(msgspec.Struct, frozen=True):
@@ -26,19 +29,25 @@ class Sides(msgspec.Struct, frozen=True):
     held_out: bytes = b""
 
     def __post_init__(self) -> None:
-        if len(self.learned) % _KEY.itemsize or len(self.held_out) % _KEY.itemsize:
+        if len(self.learned) % _KEY_BYTES or len(self.held_out) % _KEY_BYTES:
             raise ValueError("a hash is cut off")
 
     def is_learned(self, rows: NDArray[np.uint64]) -> NDArray[np.bool_]:
         """Mark the hashes among `rows` that the model has been trained on."""
+        import numpy as np
+
         return np.isin(rows, np.frombuffer(self.learned, _KEY))
 
     def is_held_out(self, rows: NDArray[np.uint64]) -> NDArray[np.bool_]:
         """Mark the hashes among `rows` on which the model's last job was scored."""
+        import numpy as np
+
         return np.isin(rows, np.frombuffer(self.held_out, _KEY))
 
     def after(self, trained: NDArray[np.uint64], held_out: NDArray[np.uint64]) -> Sides:
         """Return the model's sides after one more job, given the hashes of that job's rows."""
+        import numpy as np
+
         learned = np.union1d(np.frombuffer(self.learned, _KEY), trained)
         return Sides(learned.astype(_KEY).tobytes(), np.setdiff1d(held_out, learned).astype(_KEY).tobytes())
 

@@ -242,7 +242,11 @@ def test_the_dataset_has_only_checked_texts_and_a_removal_reaches_it(corrected, 
     rows = pull(client, tmp_path / "data")
 
     marks = {text: (row["review_result"], row["accepted_draft"]) for text, row in rows.items()}
-    assert marks == {"as it was said": ("corrected", ""), "wá ngá": ("written", ""), "A guess.": ("accepted", "yes")}
+    assert marks == {
+        "as it was said": ("corrected_by_listener", ""),
+        "wá ngá": ("written", ""),
+        "A guess.": ("accepted", "yes"),
+    }
     assert "1 with texts that differ" in "".join(map(str, events))
     data = read_again(tmp_path / "data", split="all")
     held_out = [row["text"] for row in data.take(split_dataset(data, 0.9).validation)]
@@ -258,7 +262,7 @@ def test_a_listeners_correction_reaches_a_dataset_of_sentences_unless_it_is_disp
         upload, _ = give(stored, text, "0x" + "1" * 40)
         parts.write_texts(stored, upload.rows[0]["audio"], written)
     results = {text: row["review_result"] for text, row in pull(client, tmp_path / "data").items()}
-    assert results == {"kept": "unscored", "right": "corrected"}
+    assert results == {"kept": "unscored", "right": "corrected_by_listener"}
     assert [each.transcript.state for each in client.collection(1).parts()] == [TextState.WRITTEN, TextState.DISPUTED]
 
 
