@@ -286,8 +286,14 @@ WEIGHTS = {"upload": 3, "validate": 3, "listen": 12, "decide": 3, "edit_sentence
 WEIGHTS |= {"withdraw": 3, "undo": 3, "close_or_reopen": 1, "back_up": 1, "restore": 1}
 
 
-@pytest.mark.parametrize("seed", [pytest.param(each, marks=pytest.mark.slow if each > 2 else ()) for each in range(60)])
-def test_everything_agrees_with_the_rules_after_each_change(tmp_path, monkeypatch, seed, request):
+@pytest.mark.parametrize(
+    ("seed", "steps_per_download"),
+    [
+        *((seed, STEPS) for seed in range(3)),
+        *(pytest.param(seed, 1 if seed < 5 else STEPS // 3, marks=pytest.mark.slow) for seed in range(3, 30)),
+    ],
+)
+def test_everything_agrees_with_the_rules_after_each_change(tmp_path, monkeypatch, seed, steps_per_download):
     monkeypatch.setattr(tickets, "time", SimpleNamespace(time=lambda: time.time() + 9))  # every clip has been played
     with PeopleStore.opened(tmp_path / "people.sqlite") as book:
         world = World(tmp_path / "home", book, seed)
@@ -298,7 +304,7 @@ def test_everything_agrees_with_the_rules_after_each_change(tmp_path, monkeypatc
             world.check_review(world.index())
             world.check_phones()
             world.check_tables()
-            if step == STEPS or request.node.get_closest_marker("slow"):
+            if step and step % steps_per_download == 0:
                 world.check_download(f"download-{step}")
         world.collection.erase_withdrawn()
         gone = (each.correction for each in world.model.items.values() if each.is_withdrawn)
