@@ -41,7 +41,7 @@ class Stage(StrEnum):
         return self in (Stage.FAILED, Stage.MISSED, Stage.REVOKED)
 
 
-class Step(Enum):
+class NextStep(Enum):
     """What must happen next to a submission."""
 
     COMMIT = auto()
@@ -55,21 +55,21 @@ class Step(Enum):
 
 
 _USUAL_STEPS = {
-    Stage.QUEUED: Step.COMMIT,
-    Stage.COMMITTED: Step.REVEAL,
-    Stage.REVEALED: Step.SERVE,
-    Stage.SCORED: Step.COLLECT,
-    Stage.UNSCORED: Step.COLLECT,
-    Stage.FAILED: Step.NONE,
-    Stage.MISSED: Step.NONE,
+    Stage.QUEUED: NextStep.COMMIT,
+    Stage.COMMITTED: NextStep.REVEAL,
+    Stage.REVEALED: NextStep.SERVE,
+    Stage.SCORED: NextStep.COLLECT,
+    Stage.UNSCORED: NextStep.COLLECT,
+    Stage.FAILED: NextStep.NONE,
+    Stage.MISSED: NextStep.NONE,
 }
 
 
-class Progress(NamedTuple):
+class SubmissionProgress(NamedTuple):
     """A submission's stage, and its next step."""
 
     stage: Stage
-    step: Step
+    step: NextStep
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,17 +103,17 @@ class Facts:
     is_withdrawn: bool = False
 
 
-def progress(facts: Facts) -> Progress:
+def progress(facts: Facts) -> SubmissionProgress:
     """Return the stage and the next step of a submission about which these `facts` are known."""
     stage = _stage(facts)
     if stage is Stage.REVOKED or (facts.is_withdrawn and (stage.is_lost or stage is Stage.QUEUED)):
-        return Progress(Stage.REVOKED, Step.ERASE)
+        return SubmissionProgress(Stage.REVOKED, NextStep.ERASE)
     if facts.is_withdrawn and not facts.is_revoked:
-        return Progress(stage, Step.REVOKE)
+        return SubmissionProgress(stage, NextStep.REVOKE)
     if stage is Stage.COMMITTED and not facts.is_final:
         # If a reorganization undid the commitment after the reveal, anybody could commit the revealed data first.
-        return Progress(stage, Step.AWAIT_FINALITY)
-    return Progress(stage, _USUAL_STEPS[stage])
+        return SubmissionProgress(stage, NextStep.AWAIT_FINALITY)
+    return SubmissionProgress(stage, _USUAL_STEPS[stage])
 
 
 def _stage(facts: Facts) -> Stage:
@@ -149,6 +149,6 @@ def read_facts(history: EventStore, campaign: int, commit: Committed | None) -> 
     )
 
 
-def progress_of(history: EventStore, commit: Committed, *, is_withdrawn: bool = False) -> Progress:
+def progress_of(history: EventStore, commit: Committed, *, is_withdrawn: bool = False) -> SubmissionProgress:
     """Return the `progress` of a committed submission, as of the last refresh of `history`."""
     return progress(replace(read_facts(history, commit.job_id, commit), is_withdrawn=is_withdrawn))

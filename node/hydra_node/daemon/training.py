@@ -133,7 +133,7 @@ async def train_within(
 
     async def measure_speed() -> None:
         while client.rpc.host_key is not None and not governor.core_speed:  # only a host's sponsors learn it
-            if governor.pause_reason:
+            if governed.pause_reason():  # measuring loads Numba, which a host's page needs only once a tab is lent
                 await asyncio.sleep(CHECK_SECONDS)
             else:
                 governor.core_speed = await asyncio.to_thread(core_speed)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-CHECK_SECONDS = 0.5
+CHECK_SECONDS = 2.0
 RETRY_SECONDS = 5.0
 _GAS = 1_000_000  # an estimate would be too low if the validator accepted the job in the same block
 

@@ -112,7 +112,7 @@ def copy_credits(folder: HostFolder, history: EventStore) -> None:
 async def keep_in_order(folder: HostFolder, client: ChainClient) -> None:
     """Do all of the above at intervals, until canceled. A node may fetch an item just as it is withdrawn."""
     history = await asyncio.to_thread(lambda: client.history)  # opening it asks the chain, which this loop serves
-    steps = {
+    steps: dict[str, Callable[[], object]] = {
         "noting the credits": partial(copy_credits, folder, history),
         "tidying the collections": partial(tidy_collections, folder),
         "erasing withdrawn items": partial(erase_withdrawn, folder, partial(awaits_scores, client)),

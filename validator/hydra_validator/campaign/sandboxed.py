@@ -13,7 +13,6 @@ from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from hydra_node.compute.engine.precompile import compile_kernels
 from hydra_node.datasets import items, merkle
 from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
@@ -30,6 +29,7 @@ from hydra_node.protocol.campaigns.unchecked_cases import is_reference_too_small
 from hydra_node.protocol.scoring_models.catalog import ScoringModels, require_trusted
 from hydra_node.system.sandbox.confinement import SandboxGrant
 from hydra_node.system.sandbox.process import Sandbox, SandboxFailedError
+from hydra_validator.campaign.kernels import compile_kernels
 from hydra_validator.committee.scheduler import LIBRARY_BYTES, SandboxScheduler
 from hydra_validator.scoring import rule
 from hydra_validator.scoring.score import (
@@ -49,26 +49,6 @@ _TRIAL_ITEMS = 32
 TIME_MARGIN = 10
 """How many times its estimated duration a computation may take on a busy machine before its sandbox is killed."""
 _MEASURING_FACTOR = 10  # measuring a recording takes up to this many times as long as scoring it
-
-
-@cache
-def _compile_kernels(modality: str, is_picture: bool, has_models: bool) -> list[Any]:
-    """Compile the kernels that a campaign needs. After an installation, the others would delay it by half a minute."""
-    # An idle validator does not load Numba, and these modules need the validator extra.
-    from hydra_validator.scoring import linalg
-
-    kernels = linalg.compile_kernels()
-    if has_models or is_picture or modality == "audio":
-        kernels += compile_kernels()
-    if is_picture:
-        from hydra_validator.scoring import photo_alignment
-
-        kernels += photo_alignment.compile_kernels()
-    elif modality == "audio":
-        from hydra_validator.scoring.sound import fingerprints
-
-        kernels += fingerprints.compile_kernels()
-    return kernels
 
 
 class StoredSubmission(NamedTuple):
@@ -140,7 +120,7 @@ class SandboxedScoring:
             self._blocks.allow(policy.prompts.cid)
         for model in policy.models.values():
             self._blocks.allow(*model.files.values())
-        kernels = partial(_compile_kernels, policy.view.modality, policy.view.is_picture, bool(policy.models))
+        kernels = partial(compile_kernels, policy.view.modality, policy.view.is_picture, bool(policy.models))
         self.grant = SandboxGrant(serve=self._blocks.serve, kernels=kernels)
         self.caching_grant = self.grant._replace(folder=folder)
         # A new scoring rule or policy gets a new `FeatureStore`, since the cached features depend on both.

@@ -20,7 +20,7 @@ from eth_abi.abi import encode
 from eth_utils.crypto import keccak
 
 from hydra_node.campaigns.contributing.admission import Admission, find_admission
-from hydra_node.campaigns.stages import Stage, Step, progress, progress_of, read_facts
+from hydra_node.campaigns.stages import NextStep, Stage, progress, progress_of, read_facts
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job, Result
@@ -322,7 +322,7 @@ class Submitter:
             is_late, commit = history.now >= deadline, self._commit_event(opening)
             if is_late and commit is None:
                 raise NotRevealedError("a reorg has undone the commitment", remedy="submit the data again")
-            return commit if commit and progress_of(history, commit).step is not Step.AWAIT_FINALITY else None
+            return commit if commit and progress_of(history, commit).step is not NextStep.AWAIT_FINALITY else None
 
         return await lifecycle.wait_for(self._client, self._campaign, when_final, "the commitment was final")
 
@@ -465,7 +465,7 @@ def reveal_due_submissions(host: Host, client: ChainClient, campaign: int, after
         for each in intake_of(history, campaign).unrevealed.values()
         if each.payer == client.address
         and each.timestamp + after * window <= history.now
-        and progress_of(history, each).step is Step.REVEAL
+        and progress_of(history, each).step is NextStep.REVEAL
     }
     if not due:
         return

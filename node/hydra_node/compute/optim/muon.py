@@ -15,9 +15,9 @@ import math
 from collections.abc import Mapping
 
 import numpy as np
+import numpy.typing as npt
 
-from hydra_node.compute.optim import loops
-from hydra_node.compute.optim.loops import Vector
+Vector = npt.NDArray[np.float32]
 
 MAX_RANK = 64
 """The highest rank of a LoRA adapter that Muon updates. A validator's work for each parameter grows with the rank."""
@@ -82,6 +82,8 @@ def equalize(matrix: Vector, mean_squares: Vector, eps: float) -> Vector:
         mean_squares: AdamW's running mean of the squared gradient, with the same shape.
         eps: Added to each divisor.
     """
+    from hydra_node.compute.optim import loops  # loads Numba, which an idle node does not need
+
     rank, width = matrix.shape
     if rank > width:
         return equalize(matrix.T, mean_squares.T, eps).T
@@ -96,6 +98,8 @@ def orthogonalize(matrix: Vector) -> Vector:
     The elements are as large as those of AdamW's updates, so that both optimizers can share a learning rate. A matrix
     of zeros stays zero.
     """
+    from hydra_node.compute.optim import loops
+
     rank, width = matrix.shape
     if rank > width:
         return orthogonalize(matrix.T).T

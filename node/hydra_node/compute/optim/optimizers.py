@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 import numpy as np
 import numpy.typing as npt
 
-from hydra_node.compute.optim import loops, muon
+from hydra_node.compute.optim import muon
 from hydra_node.compute.spec import AdamWSpec, BlockMuonSpec, EngineSpec, MuonSpec, OptimizerSpec, SgdSpec
 
 Vector = npt.NDArray[np.float32]
@@ -66,12 +66,16 @@ class Optimizer:
 
     def _sgd(self, settings: SgdSpec, step: int, parameters: Vector, gradient: Vector) -> None:
         """Update `parameters` in place by SGD with momentum (Polyak 1964), as `torch.optim.SGD` does."""
+        from hydra_node.compute.optim import loops  # loads Numba, which an idle node does not need
+
         lr = self._scheduled_lr(settings, step)
         factors = loops.SgdFactors(np.float32(lr), np.float32(settings.momentum), np.float32(settings.weight_decay))
         loops.sgd(parameters, gradient, self.slots["velocity"], factors)
 
     def _adamw(self, settings: AdamWSpec, step: int, parameters: Vector, gradient: Vector) -> None:
         """Apply AdamW's update (Loshchilov and Hutter 2019, algorithm 2)."""
+        from hydra_node.compute.optim import loops
+
         lr = self._scheduled_lr(settings, step)
         updates = step + 1
         factors = loops.AdamWFactors(
@@ -112,6 +116,8 @@ def build(spec: EngineSpec, shapes: Shapes) -> Optimizer:
 
 def norm(vector: Vector) -> float:
     """Return the L2 norm, with the same bits on every machine. It is finite if and only if all elements are."""
+    from hydra_node.compute.optim import loops
+
     return math.sqrt(loops.sum_of_squares(vector))
 
 

@@ -15,9 +15,9 @@ import csv
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import numpy as np
-import pyarrow as pa
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
@@ -30,6 +30,9 @@ from hydra_node.datasets.readers.values import defuse_formula, name_of
 from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
 from hydra_node.datasets.splitting import split_for_publishing
 from hydra_node.events import with_progress
+
+if TYPE_CHECKING:
+    import pyarrow as pa
 
 _FILES_PER_FOLDER = 1000  # the Hub refuses a folder of more than 10,000
 

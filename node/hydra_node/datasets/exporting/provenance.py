@@ -6,14 +6,16 @@ corrected text stays in the manifest, because a sponsor may have corrected the t
 
 import hashlib
 from itertools import islice
-
-import pyarrow as pa
+from typing import TYPE_CHECKING
 
 from hydra_node.datasets import audio
 from hydra_node.datasets.audio.pseudonyms import PSEUDONYM_BYTES, SPONSOR, is_pseudonym
 from hydra_node.datasets.campaign_manifest import RowCheck
 from hydra_node.datasets.readers.values import name_of
 from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
+
+if TYPE_CHECKING:
+    import pyarrow as pa
 
 
 def pseudonym(network: str, name: str) -> str:
@@ -36,6 +38,8 @@ def provenance_columns(data: DatasetReader) -> dict[str, pa.Array]:
     Any other dataset gets none. A column that names speakers is replaced with their pseudonyms, but no other column of
     the dataset is ever replaced.
     """
+    import pyarrow as pa  # which an idle node does not need
+
     if not isinstance(data, CampaignDataset):
         return {}
     network = data.manifest.network

@@ -1,32 +1,22 @@
-"""Write a dataset as one Parquet file."""
+"""Write a dataset as one Parquet file. Functions import pyarrow themselves, since an idle node does not need it."""
 
 import json
 from collections import deque
 from collections.abc import Collection, Generator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
-import pyarrow as pa
-import pyarrow.parquet as pq
 
 from hydra_node.datasets import audio, dates
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.exporting.provenance import provenance_columns
 from hydra_node.datasets.sharded import DatasetReader
 
+if TYPE_CHECKING:
+    import pyarrow as pa
+
 _BATCH_BYTES = 4 * 1024 * 1024
-_EXPORT_TYPES = {
-    "text": pa.string(),
-    "image": pa.struct({"bytes": pa.binary(), "path": pa.string()}),
-    "audio": pa.struct({"bytes": pa.binary(), "path": pa.string()}),
-    "number": pa.float64(),
-    "category": pa.int64(),
-    "tokens": pa.list_(pa.int32()),
-    "words": pa.list_(pa.string()),
-    "categories": pa.list_(pa.int64()),
-    "tags": pa.list_(pa.int64()),
-}
 
 
 def export_parquet(data: DatasetReader, path: Path) -> None:
@@ -58,6 +48,9 @@ def write_and_yield_rows(
     data: DatasetReader, indices: Sequence[int], path: Path, added: Mapping[str, pa.Array], as_text: Collection[str]
 ) -> Generator[Row]:
     """Do what `write_rows` does, and yield each row, so that it need not be fetched again for another file."""
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+
     own = [column for column in data.columns if column.name not in added]
     # Readers limit the size of the metadata, so very many names always go into the rows.
     as_text = {*as_text, *data.high_cardinality_columns()}
@@ -91,6 +84,19 @@ def _class_feature(column: Column) -> dict[str, Any]:
 
 
 def _export_type(data: DatasetReader, column: Column) -> Any:
+    import pyarrow as pa
+
+    types = {
+        "text": pa.string(),
+        "image": pa.struct({"bytes": pa.binary(), "path": pa.string()}),
+        "audio": pa.struct({"bytes": pa.binary(), "path": pa.string()}),
+        "number": pa.float64(),
+        "category": pa.int64(),
+        "tokens": pa.list_(pa.int32()),
+        "words": pa.list_(pa.string()),
+        "categories": pa.list_(pa.int64()),
+        "tags": pa.list_(pa.int64()),
+    }
     if column.date:
         return pa.timestamp("s")
     if column.kind == "messages":
@@ -98,7 +104,7 @@ def _export_type(data: DatasetReader, column: Column) -> Any:
         names = ["role", "content", *sorted(used - {"role", "content"})]
         return pa.list_(pa.struct(dict.fromkeys(names, pa.string())))
     if column.kind != "array":
-        return _EXPORT_TYPES[column.kind]
+        return types[column.kind]
     nested = pa.type_for_alias(column.dtype)
     for _ in column.shape:
         nested = pa.list_(nested)

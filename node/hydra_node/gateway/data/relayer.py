@@ -26,7 +26,7 @@ from typing import Any, Protocol, Self
 
 from hydra_node.campaigns.contributing.admission import revoke_authorization
 from hydra_node.campaigns.contributing.submit import CommitmentOpening, new_opening, prepare_items
-from hydra_node.campaigns.stages import Progress, Stage, Step, progress, progress_of, read_facts
+from hydra_node.campaigns.stages import NextStep, Stage, SubmissionProgress, progress, progress_of, read_facts
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.base import ContractEvent
@@ -308,7 +308,7 @@ class Relayer:
             status["paid"] = not self.will_claim(submission.campaign, submission.account)
         return status
 
-    def progress(self, submission: RelayedSubmission) -> Progress:
+    def progress(self, submission: RelayedSubmission) -> SubmissionProgress:
         """Return a stored submission's stage and next step."""
         facts = read_facts(self._history, submission.campaign, self._commit_event(submission))
         is_withdrawn = self._custodian is not None and self._custodian.has_withdrawn(submission)
@@ -458,7 +458,7 @@ class Relayer:
                 "this gateway has not committed that submission", remedy="if you have just sent it, try again shortly"
             )
         number = own[0].submission_id
-        if progress_of(self._history, own[0], is_withdrawn=True).step is Step.REVOKE:
+        if progress_of(self._history, own[0], is_withdrawn=True).step is NextStep.REVOKE:
             key = f"revoke-{number}-{commitment.hex()}"
             # An account with code of its own (EIP-7702) can pass the simulation and then fail, again and again.
             if require_sender(self.client.sender, "a withdrawal").outbox.has_reverted(key):
@@ -536,13 +536,13 @@ class Relayer:
         for each in self._take_turns():
             stage, step = self.progress(each)
             self._observe(each, stage)
-            if step is Step.COMMIT:
+            if step is NextStep.COMMIT:
                 queued.append(each)
-            elif step is Step.REVEAL:
+            elif step is NextStep.REVEAL:
                 due[each.id] = partial(each.reveal, self.client, self._number(each))
             elif stage is Stage.COMMITTED:
                 continue  # it stays active until it is final, or its custodian has revoked it
-            elif self._has_expired(each) or (step is Step.ERASE and self.has_copy(each)):
+            elif self._has_expired(each) or (step is NextStep.ERASE and self.has_copy(each)):
                 unneeded.append(each)
             else:
                 self._active.remove(each.id)

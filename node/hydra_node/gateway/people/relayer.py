@@ -23,7 +23,7 @@ from typing import Any, Self
 from hydra_node.campaigns import rounds
 from hydra_node.campaigns.contributing.admission import commit_authorization, redemption_message, revoke_authorization
 from hydra_node.campaigns.contributing.submit import commitment_of
-from hydra_node.campaigns.stages import Stage, Step, progress_of
+from hydra_node.campaigns.stages import NextStep, Stage, progress_of
 from hydra_node.chain.bindings.events import Committed, JobOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
@@ -36,7 +36,7 @@ from hydra_node.gateway.data.relayer import RelayedSubmission, Relayer, Steps
 from hydra_node.gateway.data.uploads import RelayRefusedError
 from hydra_node.gateway.people import offers
 from hydra_node.gateway.people.access import HostedPeople
-from hydra_node.gateway.people.backlog import Backlog, Need
+from hydra_node.gateway.people.backlog import Need, UploadBacklog
 from hydra_node.gateway.people.store import Person
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.budget_queue import intake_of
@@ -113,7 +113,7 @@ class PeopleRelayer:
         self._open: dict[int, tuple[int, Collection]] = {}  # the campaign and the collection, by the latter's number
         self._latest_policies: dict[int, CampaignPolicy] = {}  # of the campaigns in `_open`, by the same numbers
         self._taking: dict[int, tuple[CampaignPolicy, Collection]] = {}  # by campaign, until its very last second
-        self._backlogs: dict[Collection, Backlog] = {}
+        self._backlogs: dict[Collection, UploadBacklog] = {}
         self._arrivals = _Arrivals()
         self._handed_over: set[tuple[int, int]] = set()  # the campaign and the upload, so that each is tried once
 
@@ -303,8 +303,8 @@ class PeopleRelayer:
             raise RelayRefusedError("the host no longer knows this person")
         return Wallet.from_key(person.key)
 
-    def _backlog(self, collection: Collection) -> Backlog:
-        return self._backlogs.get(collection) or self._backlogs.setdefault(collection, Backlog(collection))
+    def _backlog(self, collection: Collection) -> UploadBacklog:
+        return self._backlogs.get(collection) or self._backlogs.setdefault(collection, UploadBacklog(collection))
 
     # Handing uploads over to campaigns
 
@@ -423,7 +423,7 @@ class PeopleRelayer:
             for at in history.find(Committed, job_id=each, commitment=commitment)
         )
         own = (each for each in found if each.payer == self._client.address)
-        return [each for each in own if progress_of(history, each, is_withdrawn=True).step is Step.REVOKE]
+        return [each for each in own if progress_of(history, each, is_withdrawn=True).step is NextStep.REVOKE]
 
     def _revoke_for(self, event: Committed) -> None:
         authorization = revoke_authorization(self._client, event.job_id, event.commitment)

@@ -9,7 +9,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.threads import to_store_thread
 
-POLL_SECONDS = 0.5
+POLL_SECONDS = 2.0
 RESTART_SECONDS = 60.0
 INITIAL_BACKOFF = 2.0
 MAX_BACKOFF = 300.0
