@@ -166,6 +166,8 @@ def _corrected(state: CollectionState, upload: Upload, index: int, column: str, 
     prompt = state.prompts[index]
     assert prompt is not None
     rows = {place: each.row for place, each in enumerate(statuses(state, upload, ended=())) if each.row}
-    heard = (place for place in rows if transcript_of(state, rows[place], None).state is TextState.DISPUTED)
+    # A correction would release a withheld item, to which the sponsor has not listened.
+    withheld = (TextState.DISPUTED, TextState.WITHHELD)
+    heard = (place for place in rows if transcript_of(state, rows[place], None).state in withheld)
     places = {place for place, row in rows.items() if row[column] == prompt[column] != text}.difference(heard)
     return correct_items(state, upload, column, dict.fromkeys(places, text)) if places else None

@@ -178,7 +178,7 @@ class World:
         text, applies = f"{old.text} {self.random.choice('abcdefgh')}"[-20:].strip(), self.random.random() < 0.7
         editing.correct_sentence(self.collection, old.index, text, apply_to_recordings=applies)
         for item in map(self.model.items.get, self.model.present() if applies else ()):
-            if self.model.text(item) == old.text and (item.correction or not self.model.heard(item)):
+            if self.model.text(item) == old.text and (item.correction or self.model.heard(item) <= {item.sentence}):
                 item.correction = text
 
     def remove_or_admit(self):
@@ -289,8 +289,8 @@ WEIGHTS |= {"withdraw": 3, "undo": 3, "close_or_reopen": 1, "back_up": 1, "resto
 @pytest.mark.parametrize(
     ("seed", "steps_per_download"),
     [
-        *((seed, STEPS) for seed in range(3)),
-        *(pytest.param(seed, 1 if seed < 5 else STEPS // 3, marks=pytest.mark.slow) for seed in range(3, 30)),
+        *((seed, STEPS) for seed in (0, 1, 7)),
+        *(pytest.param(seed, 1 if seed < 4 else STEPS // 3, marks=pytest.mark.slow) for seed in range(2, 34)),
     ],
 )
 def test_everything_agrees_with_the_rules_after_each_change(tmp_path, monkeypatch, seed, steps_per_download):
