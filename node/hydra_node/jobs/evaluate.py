@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -11,11 +10,9 @@ import msgspec
 
 from hydra_node.campaigns import data_sources
 from hydra_node.chain.contracts.lifecycle import opening_event
-from hydra_node.chain.enums import Kind
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
-from hydra_node.escrow.listing import require_job
 from hydra_node.evaluation import outcome_text, speakers
 from hydra_node.evaluation.holdout import Holdout
 from hydra_node.evaluation.results import Outcome
@@ -23,8 +20,8 @@ from hydra_node.events import Busy, Evaluated, Listener, Note
 from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.jobs import records
-from hydra_node.jobs.inputs import open_store, temporary_store
-from hydra_node.jobs.kept_models import KeptModel, kept_instead_of_job, model_folder
+from hydra_node.jobs.kept_models import KeptModel, model_folder
+from hydra_node.jobs.named_models import check_jobs, open_models
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.storage.erasure import is_complete
@@ -49,10 +46,7 @@ def evaluate_models(
     if not models or len(set(models)) < len(models):
         listed = ", ".join(map(str, models)) or "nothing"
         raise InvalidOptionError(f"cannot evaluate {listed}", expected="one or more different jobs or folders")
-    kept = {each: found for each in models if isinstance(each, int) and (found := kept_instead_of_job(session, each))}
-    numbers = [each for each in models if isinstance(each, int) and each not in kept]
-    for number in numbers:
-        require_job(session.reader, number, Kind.TRAINING)
+    kept = check_jobs(session, models)
     columns = (group_by,) if isinstance(group_by, str) else tuple(group_by)
     if test is None:
         dataset, rows = _held_out_rows(session, models, kept)
@@ -62,26 +56,9 @@ def evaluate_models(
     extras.require(extras.Extra.SPONSOR)
 
     async def run(report: Listener) -> list[Outcome]:
-        from hydra_node.jobs.candidates import open_candidates
-        from hydra_node.jobs.trained_model import find_model
-
-        report(Busy("waiting for the models"))
-        home = session.config.home
-        async with AsyncExitStack() as stack:
-            if numbers:
-                ipfs = (await stack.enter_async_context(WalletNode(session).guest(session.reader))).ipfs
-            else:  # folders need no network
-                store = stack.enter_context(temporary_store())
-                ipfs = await stack.enter_async_context(open_store(session, [holdout.source], store))
-            sources: list[ExportCandidates | KeptModel | Path] = []
-            for model in models:
-                if isinstance(model, Path) or model in kept:
-                    sources.append(model if isinstance(model, Path) else kept[model])
-                    continue
-                trained = await find_model(session, ipfs, model, report)
-                # A baseline is fitted on the held-out rows too, so only trained models can be compared on those.
-                candidates = open_candidates(ipfs, trained, home, wants_trained=bool(holdout.only_rows))
-                sources.append(stack.enter_context(candidates))
+        # A baseline is fitted on the held-out rows too, so only trained models can be compared on those.
+        opened = open_models(session, models, kept, report, [holdout.source], wants_trained=bool(holdout.only_rows))
+        async with opened as (ipfs, sources):
             return await _evaluate(session, ipfs, sources, holdout, report)
 
     return session.run(run)
@@ -112,7 +89,7 @@ def _held_out_rows(
 async def _evaluate(
     session: Session,
     ipfs: Blocks,
-    models: Sequence[ExportCandidates | KeptModel | Path],
+    models: Sequence[ExportCandidates | KeptModel | Path | str],
     holdout: Holdout,
     report: Listener,
 ) -> list[Outcome]:
@@ -130,8 +107,8 @@ async def _evaluate(
         with_alternative = len(models) == 1 and not holdout.only_rows
         contenders = []
         for model in models:
-            if isinstance(model, Path):
-                contenders.append(Contender(str(model), model))
+            if isinstance(model, Path | str):
+                contenders.append(Contender(str(model), Path(model)))
             elif isinstance(model, KeptModel):
                 folder = model_folder(session.config.home, model.number)
                 contenders.append(Contender(f"job {model.number}", folder, model.number, is_baseline=model.is_baseline))
@@ -149,7 +126,7 @@ async def _evaluate(
         report(Evaluated(text, msgspec.to_builtins(outcome), job=outcome.job))
     outcomes = all_outcomes[-len(models) :]
     for model, outcome in zip(models, outcomes, strict=True):
-        if not isinstance(model, Path) and not holdout.only_rows:
+        if not isinstance(model, Path | str) and not holdout.only_rows:
             checkpoint = model.checkpoint if isinstance(model, KeptModel) else str(model.trained.checkpoint)
             records.save_outcome(session.config.home, checkpoint, outcome)
     return outcomes

@@ -98,6 +98,11 @@ def load_tokenizer(folder: Path) -> Any:
     return transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
 
 
+def capacity_of(tokenizer: Any) -> int:
+    """Return the most tokens that a model can read, given the tokenizer that its task has prepared."""
+    return int(tokenizer.init_kwargs[_CAPACITY_SETTING])
+
+
 def _longest_text(config: Any) -> int:
     """Return the most tokens that a model can be trained on at once."""
     limit = getattr(config, "max_position_embeddings", None) or 0
