@@ -14,10 +14,10 @@ from blake3 import blake3
 from hydra_node.compute.exact import self_test
 from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.builder import Builder, ValueKind, concat, elementwise, gather, matmul, scatter_add
-from hydra_node.compute.exact.constants import BLOCK
+from hydra_node.compute.exact.constants import BLOCK, CODE_BLOCK
 from hydra_node.compute.exact.execution import REFERENCE
 from hydra_node.compute.exact.graph import ELEMENTWISE, DType
-from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, encode, stored_array, widen
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, encode, stored_array
 
 KINDS = {DType.FLOAT: ValueKind.FLOAT, DType.INT: ValueKind.INT}
 SPECIAL_FLOATS = [0.0, -0.0, 1.0, -1.0, 0.5, 1.5, -2.5, 1e-45, -1e-40, 1.2e-38, 3.4e38, -3.4e38, 87.5, -87.5, 88.5]
@@ -101,10 +101,32 @@ def compact_weights():
     return weights
 
 
+def block_weights():
+    """Return a matrix of 17 x 48 in 8 and in 4 bits, with subnormal, zero and large scales."""
+    shape = (17, 48)
+    weights: dict[Encoding, Frozen] = {}
+    for encoding in (Encoding.BLOCK8, Encoding.BLOCK4):
+        stored = random_ints(encoding, encoding.nbytes(math.prod(shape)) // 4).copy()
+        scales = stored.view(np.uint16)[:: encoding.nbytes(CODE_BLOCK) // 2]
+        scales[:] = random_floats(encoding, len(scales)).view(np.uint32) >> 16
+        scales[:4] = [0x0001, 0x807F, 0x8000, 0x797F]
+        weights[encoding] = CompactWeight.of_buffer(encoding, stored.data, shape)
+    return weights
+
+
 def compact_case(builder):
     """Products and lookups that read weights in 16 bits, in both layouts."""
+    return products_and_lookups(builder, compact_weights())
+
+
+def blocks_case(builder):
+    """The same in 8 and 4 bits."""
+    return products_and_lookups(builder, block_weights())
+
+
+def products_and_lookups(builder, weights):
     outputs = {}
-    for encoding, weight in compact_weights().items():
+    for encoding, weight in weights.items():
         table = builder.input(encoding.value, ValueKind.FLOAT, weight.shape)
         for name, rows in {"rows": table, "columns": table.move(0, 1)}.items():
             matrix = rows.expand((1, *rows.shape))
@@ -115,11 +137,9 @@ def compact_case(builder):
 
 def build() -> bytes:
     """Return the content of vectors.json."""
-    compact = {encoding.value: widen(weight) for encoding, weight in compact_weights().items()}
-    # The file holds float32 only, which the self-test encodes again.
-    assert all(np.array_equal(widen(encode(array, Encoding(name))), array) for name, array in compact.items())
+    compact = {encoding.value: weight for encoding, weight in (compact_weights() | block_weights()).items()}
     lines = []
-    for case in (elementwise_case, matrix_case, lookup_case, compact_case):
+    for case in (elementwise_case, matrix_case, lookup_case, compact_case, blocks_case):
         builder = Builder()
         graph = builder.finish(case(builder))
         arrays = builder.constants | compact
@@ -127,7 +147,7 @@ def build() -> bytes:
         vector = self_test.KnownResult(
             name=case.__name__.removesuffix("_case"),
             graph=msgspec.Raw(graph.to_bytes()),
-            inputs={name: base64.b64encode(arrays[name].tobytes()).decode() for name in graph.inputs},
+            inputs={name: base64.b64encode(stored_array(arrays[name]).tobytes()).decode() for name in graph.inputs},
             digests={name: self_test.digest(output) for name, output in outputs.items()},
             encodings={name: Encoding(name) for name in graph.inputs if name in compact},
         )

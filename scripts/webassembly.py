@@ -29,7 +29,7 @@ MODULES = {STATIC / "exact/machine.wasm": [], STATIC / "exact/machine-shared.was
 _EXACT = Path(exact.__file__).parent
 SOURCES = [
     Path(__file__),
-    *(_EXACT / f"{name}.py" for name in ("constants", "graph", "weights")),
+    *(_EXACT / f"{name}.py" for name in ("constants", "graph")),
     *(_EXACT / f"fused/{name}.py" for name in ("functions", "instructions", "kernels", "machine", "simd")),
 ]
 

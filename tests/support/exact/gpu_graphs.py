@@ -45,5 +45,6 @@ def adapted_layers():
 def _with_arrays(graph):
     random = np.random.default_rng(0)
     arrays = {name: random.standard_normal(shape, np.float32) for name, (_, shape) in graph.inputs.items()}
-    frozen = {name: encode(arrays.pop(name), Encoding.BFLOAT16) for name in graph.inputs if name.startswith("weight")}
+    encodings = {"weight": Encoding.BFLOAT16, "weight 0": Encoding.BLOCK4, "weight 1": Encoding.BLOCK8}
+    frozen = {name: encode(arrays.pop(name), encodings[name]) for name in graph.inputs if name in encodings}
     return graph, arrays, frozen

@@ -7,7 +7,7 @@ import numpy as np
 
 from hydra_node.compute.exact import constants
 from hydra_node.compute.exact.graph import ELEMENTWISE, MAX_RANK, DType, Graph, Node, Operator, View, contiguous_strides
-from hydra_node.compute.exact.weights import Encoding, encode
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, encode
 
 LENGTHS = sorted({2**power + offset for power in range(1, 13) for offset in (-1, 0, 1)})
 EDGES = {
@@ -18,7 +18,7 @@ EDGES = {
 
 
 def random_graph(seed):
-    """Return a graph, its changing inputs and its frozen ones, of which some are stored in 16 or 8 bits."""
+    """Return a graph, its changing inputs and its frozen ones, of which some are stored in fewer bits."""
     return _Generator(seed).generate()
 
 
@@ -45,6 +45,11 @@ class _Generator:
         encoding = self.random.choice(list(Encoding))
         if array.dtype != np.float32 or encoding is Encoding.FLOAT32:
             return array
+        if encoding.is_lossy:  # any bytes, since a sponsor need not use `encode`
+            blocks = self.numbers.integers(0, 256, encoding.nbytes(array.size), np.uint8)
+            scales = blocks.view(np.uint16)[:: encoding.nbytes(constants.CODE_BLOCK) // 2]
+            scales[:] = (array.view(np.uint32) >> 16)[:: constants.CODE_BLOCK]
+            return CompactWeight(encoding, blocks, array.shape)
         return encode(array, encoding)  # which rounds, and that does not matter here
 
     def chain(self, _dtype):

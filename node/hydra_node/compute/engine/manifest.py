@@ -171,7 +171,7 @@ class ProgramManifest(Document, frozen=True, kw_only=True):
 
     @property
     def encodings(self) -> dict[str, Encoding]:
-        """How each frozen tensor is stored (float32, bfloat16 or float16), by name."""
+        """How each frozen tensor is stored, by name."""
         return {tensor.name: tensor.encoding for tensor in self.frozen}
 
     @property

@@ -300,6 +300,7 @@ def map_frozen(entries: Sequence[FrozenTensor], contents: Iterable[bytes]) -> di
             all.
 
     Raises:
+        HydraError: A weight in 8 or 4 bits has an invalid scale.
         OSError: The disk is full. This is not a HydraError, which a validator could take for a fault of the job.
     """
     if not entries:
@@ -327,8 +328,10 @@ def map_frozen(entries: Sequence[FrozenTensor], contents: Iterable[bytes]) -> di
 def _frozen_view(stream: mmap.mmap, offset: int, entry: FrozenTensor) -> Frozen:
     if entry.encoding is Encoding.FLOAT32:
         return np.frombuffer(stream, entry.dtype.value, entry.size, offset).reshape(entry.shape)
-    codes = np.frombuffer(stream, entry.encoding.code_type, entry.size, offset)
-    return CompactWeight(entry.encoding, codes.reshape(entry.shape))
+    weight = CompactWeight.of_buffer(entry.encoding, stream, entry.shape, offset)
+    if not weight.has_valid_scales():
+        raise HydraError(f"the program's tensor {entry.name!r} has a scale that is NaN or too large", remedy=_REMEDY)
+    return weight
 
 
 def _aligned(size: int) -> int:

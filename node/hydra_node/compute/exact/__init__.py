@@ -8,8 +8,8 @@ defined to the last bit, and every machine runs that graph.
   and `seeding` initializes weights reproducibly.
 - Rewriting a graph: `recomputation` saves memory, and `execution_trace` adds a proof of work.
 - Running a graph: `execution` defines the interface, and `backends` creates an executor from the `reference`
-  implementation, the `fused` CPU kernels or `gpu`. `weights` stores frozen inputs in 16 bits, and `constants` holds
-  the numbers that all executors share.
+  implementation, the `fused` CPU kernels or `gpu`. `weights` stores frozen inputs in fewer bits, with codes from
+  `block_rounding`, and `constants` holds the numbers that all executors share.
 - Trusting a machine: `self_test` reproduces known results, `devices` chooses and tests GPUs, and `guard` falls back
   to the CPU if one is wrong.
 

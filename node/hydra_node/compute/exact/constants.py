@@ -63,3 +63,18 @@ NAN_BITS = 0x7FC00000
 
 IEEE 754 lets processors choose the bits of a computed NaN.
 """
+
+CODE_BLOCK = 32
+"""The number of consecutive elements that share a scale in a frozen weight of 8 or 4 bits. See `weights`."""
+SCALE_BYTES = 2
+"""The size of that scale, a bfloat16, which precedes its block's codes."""
+ZERO_OF_8_BITS = 128
+"""The code of 8 bits that stands for zero. A code's level is its difference from this one."""
+ZERO_OF_4_BITS = 7
+"""The code of 4 bits that stands for zero."""
+LEVEL_SLOPE = 128
+"""A code of 4 bits has the level t (t^2 + LEVEL_SLOPE), where t is its difference from ZERO_OF_4_BITS.
+
+Like the 16 levels of least error for a normal distribution, these lie closer together near zero. Unlike those, they
+need no table, which not every processor can read with vectors.
+"""

@@ -16,7 +16,7 @@ from blake3 import blake3
 from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.execution import CPU
 from hydra_node.compute.exact.graph import Array, Graph
-from hydra_node.compute.exact.weights import Encoding, Frozen, encode
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, widen
 from hydra_node.errors import HydraError
 
 
@@ -30,9 +30,9 @@ class KnownResult(msgspec.Struct, omit_defaults=True):
     Attributes:
         name: The name of the tested computation.
         graph: The output of `Graph.to_bytes`.
-        inputs: The little-endian bytes of each input, in base64.
+        inputs: The little-endian bytes of each input as it is stored, in base64.
         digests: The BLAKE3 hash of each output's bytes, in hexadecimal.
-        encodings: The inputs that are stored as compact weights, which changes none of their elements.
+        encodings: The inputs that are stored as compact weights.
     """
 
     name: str
@@ -45,15 +45,19 @@ class KnownResult(msgspec.Struct, omit_defaults=True):
         """Decode this case of the arithmetic self-test, so that it can be run.
 
         Returns:
-            The graph, all of its input arrays by name, and 16-bit versions of the inputs that `encodings` names. An
-            executor is given the 16-bit versions as its frozen weights, to test how it reads them.
+            The graph, all of its input arrays by name, and the stored form of the inputs that `encodings` names. An
+            executor is given the stored forms as its frozen weights, to test how it reads them.
         """
         graph = Graph.from_bytes(bytes(self.graph))
-        inputs = {
-            name: np.frombuffer(base64.b64decode(self.inputs[name]), dtype.value).reshape(shape)
-            for name, (dtype, shape) in graph.inputs.items()
-        }
-        frozen = {name: encode(inputs[name], encoding) for name, encoding in self.encodings.items()}
+        inputs: dict[str, Array] = {}
+        frozen: dict[str, Frozen] = {}
+        for name, (dtype, shape) in graph.inputs.items():
+            stored = base64.b64decode(self.inputs[name])
+            if name in self.encodings:
+                frozen[name] = CompactWeight.of_buffer(self.encodings[name], stored, shape)
+                inputs[name] = widen(frozen[name])
+            else:
+                inputs[name] = np.frombuffer(stored, dtype.value).reshape(shape)
         return graph, inputs, frozen
 
 

@@ -1,81 +1,136 @@
-"""Frozen weights in 16 bits.
+"""Frozen weights in 16, 8 or 4 bits.
 
 A graph knows only float32. A frozen input may nevertheless be stored in fewer bits, because each code stands for
 exactly one float32. Executors widen the codes as they read them, so they give the same bits as for the widened array
 without ever holding it.
+
+In 8 or 4 bits, the elements are cut into *blocks* of CODE_BLOCK in row-major order, and the last block is padded. A
+block is stored as its scale and then its codes. An element is the scale times the *level* of its code, which is an
+integer so small that float32 holds the product exactly. In 4 bits, the low halves of a block's 16 bytes hold its first
+16 codes, and the high halves the others. An element's address follows from its number alone, so the blocks of a
+weight's parts can be encoded separately and joined.
 """
 
 import enum
-from collections.abc import Mapping
+import functools
+import math
+from collections.abc import Buffer, Mapping
 from dataclasses import dataclass
+from typing import Self
 
 import numpy as np
 
+from hydra_node.compute.exact import constants as c
 from hydra_node.compute.exact.graph import Array, Shape
 from hydra_node.errors import HydraError
 
-_PIECE = 1 << 20  # elements that are tested at a time, so that a large matrix is never copied as a whole
+_PIECE = 1 << 20  # elements that are converted at a time, so that a large matrix is never copied as a whole
+_SCALE_LIMIT_BITS = (127 + 116) << 7  # 2^116 in bfloat16. Levels are below 2^11, so all elements are finite.
 
 
 class Encoding(enum.StrEnum):
-    """How a frozen float32 tensor is stored on disk and in memory: in 32 bits, or in one of two 16-bit formats."""
+    """How a frozen float32 tensor is stored on disk and in memory: in 32 or 16 bits, or in blocks of 8 or 4 bits."""
 
     FLOAT32 = "float32"
     BFLOAT16 = "bfloat16"
     FLOAT16 = "float16"
+    BLOCK8 = "block8"
+    BLOCK4 = "block4"
+
+    @property
+    def bits(self) -> int:
+        """The bits of one element, without its share of a block's scale."""
+        return _BITS[self]
+
+    @property
+    def is_lossy(self) -> bool:
+        """Whether this encoding has blocks with scales, and so rounds even a model that was published in 16 bits."""
+        return self.bits < 16
 
     @property
     def code_type(self) -> np.dtype:
-        """The NumPy type of one stored element.
+        """The NumPy type of the stored array.
 
-        NumPy has no bfloat16, so that is uint16: the upper half of a float32.
+        NumPy has no bfloat16, so that is uint16: the upper half of a float32. Blocks are plain bytes.
         """
+        if self.is_lossy:
+            return np.dtype("uint8")
         return np.dtype("uint16" if self is Encoding.BFLOAT16 else self.value)
 
     def nbytes(self, size: int) -> int:
         """Return the bytes that a tensor of `size` elements takes in this encoding."""
-        return size * self.code_type.itemsize
+        if self.is_lossy:
+            return -(-size // c.CODE_BLOCK) * (c.SCALE_BYTES + c.CODE_BLOCK * self.bits // 8)
+        return size * self.bits // 8
+
+
+_BITS = {Encoding.FLOAT32: 32, Encoding.BFLOAT16: 16, Encoding.FLOAT16: 16, Encoding.BLOCK8: 8, Encoding.BLOCK4: 4}
 
 
 @dataclass(frozen=True, eq=False)
 class CompactWeight:
-    """A frozen weight that is stored in 16 bits for each element, and that graphs read as if it were float32.
+    """A frozen weight that is stored in 16, 8 or 4 bits for each element, and that graphs read as if it were float32.
 
     Attributes:
-        encoding: BFLOAT16 or FLOAT16.
-        codes: The stored 16-bit elements, in the shape of the tensor.
+        encoding: Any but FLOAT32.
+        codes: The stored 16-bit elements in the shape of the tensor, or the bytes of its blocks as a vector.
+        shape: The length of each axis. In 16 bits, it defaults to the shape of `codes`.
 
     Raises:
-        HydraError: The codes do not match the encoding, or are not contiguous.
+        HydraError: The codes do not match the encoding and the shape, or are not contiguous.
     """
 
     encoding: Encoding
     codes: Array
+    shape: Shape = ()
 
     def __post_init__(self) -> None:
+        if not (self.shape or self.encoding.is_lossy):
+            object.__setattr__(self, "shape", self.codes.shape)
         # The compiled kernels check no bounds, so this is all that keeps them within the arrays.
         is_dense = self.codes.flags.c_contiguous and self.codes.flags.aligned
-        if self.encoding is Encoding.FLOAT32 or self.codes.dtype != self.encoding.code_type or not is_dense:
+        expected = (self.encoding.code_type, _stored_shape(self.encoding, self.shape))
+        if self.encoding is Encoding.FLOAT32 or (self.codes.dtype, self.codes.shape) != expected or not is_dense:
             raise HydraError(f"the codes of a weight do not match its encoding {self.encoding}")
 
-    @property
-    def shape(self) -> Shape:
-        """The length of each axis."""
-        return self.codes.shape
+    @classmethod
+    def of_buffer(cls, encoding: Encoding, buffer: Buffer, shape: Shape, offset: int = 0) -> Self:
+        """Return the weight whose stored bytes begin at `offset` in `buffer`, without copying them."""
+        stored = _stored_shape(encoding, shape)
+        codes = np.frombuffer(memoryview(buffer), encoding.code_type, math.prod(stored), offset)
+        return cls(encoding, codes.reshape(stored), shape)
 
     @property
     def size(self) -> int:
         """The number of elements."""
-        return self.codes.size
+        return math.prod(self.shape)
 
     @property
     def nbytes(self) -> int:
-        """The bytes that the weight takes in its 16-bit form."""
+        """The bytes that the weight takes as it is stored."""
         return self.codes.nbytes
+
+    def has_valid_scales(self) -> bool:
+        """Return whether no block has a scale that is NaN, or so large that an element could be infinite."""
+        if not self.encoding.is_lossy:
+            return True
+        return bool(((_scale_bits(_blocks(self)) & 0x7FFF) < _SCALE_LIMIT_BITS).all())
+
+
+def _stored_shape(encoding: Encoding, shape: Shape) -> Shape:
+    return (encoding.nbytes(math.prod(shape)),) if encoding.is_lossy else shape
+
+
+def _blocks(weight: CompactWeight) -> Array:
+    return weight.codes.reshape(-1, weight.encoding.nbytes(c.CODE_BLOCK))
+
+
+def _scale_bits(blocks: Array) -> Array:
+    return blocks.view(np.uint16)[:, 0]
 
 
 Frozen = Array | CompactWeight
-"""An input of a graph that never changes, such as a base model's weight: a plain array, or a weight in 16 bits."""
+"""An input of a graph that never changes, such as a base model's weight: a plain array, or a compact weight."""
 
 
 def encoding_of(weight: Frozen) -> Encoding:
@@ -84,7 +139,7 @@ def encoding_of(weight: Frozen) -> Encoding:
 
 
 def stored_array(weight: Frozen) -> Array:
-    """Return the array that holds a weight in memory: the 16-bit codes of a compact weight, or the plain array."""
+    """Return the array that holds a weight in memory: the codes of a compact weight, or the plain array."""
     return weight.codes if isinstance(weight, CompactWeight) else weight
 
 
@@ -93,14 +148,47 @@ def encodings_of(frozen: Mapping[str, Frozen]) -> dict[str, Encoding]:
     return {name: encoding_of(weight) for name, weight in frozen.items()}
 
 
+@functools.cache
+def _levels(encoding: Encoding) -> Array:
+    """Return the level of each code of BLOCK8 or BLOCK4, in ascending order, as float32."""
+    if encoding is Encoding.BLOCK8:
+        return np.arange(256, dtype=np.float32) - c.ZERO_OF_8_BITS
+    steps = np.arange(16, dtype=np.float32) - c.ZERO_OF_4_BITS
+    return steps * (steps * steps + c.LEVEL_SLOPE)
+
+
 def widen(weight: Frozen) -> Array:
-    """Convert a weight that is stored in 16 bits to a float32 array, exactly. A plain array is returned as it is."""
+    """Convert a compact weight to a float32 array, exactly. A plain array is returned as it is."""
     if not isinstance(weight, CompactWeight):
         return weight
+    return widen_range(weight, 0, weight.size).reshape(weight.shape)
+
+
+def widen_range(weight: Frozen, start: int, stop: int) -> Array:
+    """Like `widen`, but return only the elements from `start` up to `stop` in row-major order, as a vector."""
+    if not isinstance(weight, CompactWeight):
+        return weight.reshape(-1)[start:stop]
     if weight.encoding is Encoding.BFLOAT16:
-        return np.left_shift(weight.codes, 16, out=np.empty(weight.shape, np.uint32), dtype=np.uint32).view(np.float32)
+        return _from_bfloat16(weight.codes.reshape(-1)[start:stop])
     with np.errstate(all="ignore"):
-        return weight.codes.astype(np.float32)
+        if weight.encoding is Encoding.FLOAT16:
+            return weight.codes.reshape(-1)[start:stop].astype(np.float32)
+        stop = min(stop, weight.size)
+        first, skipped = divmod(start, c.CODE_BLOCK)
+        blocks = _blocks(weight)[first : -(-stop // c.CODE_BLOCK)]
+        values = np.empty((len(blocks), c.CODE_BLOCK), np.float32)
+        for at in range(0, len(blocks), _PIECE // c.CODE_BLOCK):
+            part = slice(at, at + _PIECE // c.CODE_BLOCK)
+            codes = blocks[part, c.SCALE_BYTES :]
+            if weight.encoding is Encoding.BLOCK4:
+                codes = np.concatenate([codes & 15, codes >> 4], axis=1)
+            scales = _from_bfloat16(_scale_bits(blocks[part]))
+            np.multiply(_levels(weight.encoding).take(codes), scales[:, None], out=values[part])
+    return values.reshape(-1)[skipped : skipped + stop - start]
+
+
+def _from_bfloat16(codes: Array) -> Array:
+    return np.left_shift(codes, 16, dtype=np.uint32).view(np.float32)
 
 
 def lossless_encoding(weight: Frozen) -> Encoding:
@@ -125,10 +213,15 @@ def lossless_encoding(weight: Frozen) -> Encoding:
 def encode(weight: Frozen, encoding: Encoding) -> Frozen:
     """Convert a frozen weight to another storage format.
 
-    Precision that the format lacks is lost; see `lossless_encoding`.
+    Precision that the format lacks is lost; see `lossless_encoding`. The result is the same on every machine.
+
+    Raises:
+        HydraError: The encoding has blocks, and the weight has an element that is not finite, or nearly so.
     """
     if encoding is encoding_of(weight):
         return weight
+    if encoding.is_lossy:
+        return _encode_blocks(weight, encoding)
     values = widen(weight)
     if encoding is Encoding.FLOAT32:
         return values
@@ -138,3 +231,20 @@ def encode(weight: Frozen, encoding: Encoding) -> Frozen:
         return CompactWeight(encoding, upper_halves.reshape(values.shape).copy())
     with np.errstate(all="ignore"):
         return CompactWeight(encoding, values.astype(np.float16, order="C"))
+
+
+def _encode_blocks(weight: Frozen, encoding: Encoding) -> CompactWeight:
+    from hydra_node.compute.exact.block_rounding import round_blocks  # importing Numba is slow
+
+    encoded = CompactWeight(encoding, np.empty(encoding.nbytes(weight.size), np.uint8), weight.shape)
+    for start in range(0, weight.size, _PIECE):
+        values = widen_range(weight, start, start + _PIECE)
+        if values.size % c.CODE_BLOCK:
+            values = np.pad(values, (0, -values.size % c.CODE_BLOCK))
+        round_blocks(values.reshape(-1, c.CODE_BLOCK), _blocks(encoded)[start // c.CODE_BLOCK :], encoding.bits)
+    if not encoded.has_valid_scales():
+        raise HydraError(
+            f"a weight has numbers that are not finite or too large to be stored in {encoding.bits} bits",
+            remedy="store it in 16 bits, or check the model's files for damage",
+        )
+    return encoded

@@ -21,6 +21,7 @@ from hydra_node.compute.exact.graph import ELEMENTWISE, DType, Operator
 MIN_PEAK_BITS = int(np.float32(c.MIN_PEAK).view(np.int32))
 _INFINITY_BITS = 0x7F800000
 _ROUNDER = 1.5 * (1 << 23)  # adding it rounds a small float to an integer, which the low bits of the sum then hold
+_ROUNDER_BITS = int(np.float32(_ROUNDER).view(np.int32))
 
 ExactFunction = Literal["sqrt", "floor", "rint"]
 """The functions that IEEE 754 defines to the last bit. LLVM and OpenCL use these names."""
@@ -275,6 +276,22 @@ def from_float16[E: Expression](codes: E) -> E:
     finite = ((magnitude << 13).as_float() * 2.0**112).as_int()
     bits = (magnitude >= 0x7C00).select((magnitude << 13) | _INFINITY_BITS, finite)
     return (bits | ((codes & 0x8000) << 16)).as_float()
+
+
+def from_block8[E: Expression](codes: E, scale: E) -> E:
+    """Emit code that converts codes of 8 bits to float32, given the 16 bits of their block's scale."""
+    return _difference(codes, c.ZERO_OF_8_BITS) * from_bfloat16(scale)
+
+
+def from_block4[E: Expression](codes: E, scale: E) -> E:
+    """Emit code that converts codes of 4 bits to float32, given the 16 bits of their block's scale."""
+    steps = _difference(codes, c.ZERO_OF_4_BITS)
+    return steps * (steps * steps + c.LEVEL_SLOPE) * from_bfloat16(scale)
+
+
+def _difference[E: Expression](codes: E, zero: int) -> E:
+    """Emit `codes - zero` as a float. A GPU takes several times as long for a conversion as for these two steps."""
+    return (codes | _ROUNDER_BITS).as_float() - (_ROUNDER + zero)
 
 
 def scale_of[E: Expression](peak_bits: E) -> E:

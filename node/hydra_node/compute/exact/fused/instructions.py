@@ -58,10 +58,12 @@ OPCODES = {operation: opcode for opcode, operation in enumerate(OPERATIONS)}
 CANONICALIZE = len(OPERATIONS)
 """The opcode that gives every NaN the same bits."""
 
-ENCODINGS = list(Encoding)
+ENCODINGS = [Encoding.FLOAT32, Encoding.BFLOAT16, Encoding.FLOAT16, Encoding.BLOCK8, Encoding.BLOCK4]
 """The storage formats of weights, indexed by the number that an instruction has in `Elements.encoding`."""
 PLAIN = ENCODINGS.index(Encoding.FLOAT32)
 """The value of `Elements.encoding` for ordinary 32-bit elements, whether floats or integers."""
+IN_BLOCKS = ENCODINGS.index(Encoding.BLOCK8)
+"""The value of `Elements.encoding` from which on the codes lie in blocks with scales."""
 
 
 class Place(NamedTuple):
@@ -75,7 +77,7 @@ class Elements(Struct, frozen=True):
     """A strided tensor in memory that an instruction reads or writes.
 
     Attributes:
-        place: Where its first element is. For a weight in 16 bits, the offset is the one that the element would have in
+        place: Where its first element is. For a compact weight, the offset is the one that the element would have in
             float32.
         view: Its shape, and its strides in elements. The view's own node and offset have no meaning here.
         encoding: An index into ENCODINGS. Only `Pack` and `Gather` can read anything but PLAIN.

@@ -7,13 +7,15 @@ transposed: vector `k` has column `k` of those rows, so that sums and maxima alo
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from hydra_node.compute.exact import constants as c
 from hydra_node.compute.exact.fused.functions import (
     MIN_PEAK_BITS,
     evaluate,
     from_bfloat16,
+    from_block4,
+    from_block8,
     from_float16,
     gain_of,
     maximum,
@@ -37,6 +39,7 @@ from hydra_node.compute.exact.fused.simd import (
     AMD,
     AVX2,
     AVX512,
+    BYTES,
     FLOATS,
     FOUR_INTS,
     INTS,
@@ -113,26 +116,46 @@ def fill_vectors(target: Register, source: Register, count: Register) -> None:
         (target + index * VECTOR_BYTES).store(repeated)
 
 
-def _widen(encoding: Encoding, codes: Register) -> Register:
-    """Return the float32 values of a vector of 16-bit codes, each of which is in the low half of its lane."""
-    return from_bfloat16(codes) if encoding is Encoding.BFLOAT16 else from_float16(codes)
+def _widen(encoding: Encoding, weight: Register, element: Register, *, is_vector: bool) -> Register:
+    """Return the values of a compact `weight` from the number `element` on, or that one element in every lane."""
+
+    def load(address: Register, of: Any, *, is_vector: bool = is_vector) -> Register:
+        if is_vector:
+            return address.load(of).convert("zext", INTS)
+        return address.load(of.element).convert("zext", INTS.element).broadcast()
+
+    if encoding in (Encoding.BFLOAT16, Encoding.FLOAT16):
+        codes = load(weight + element * 2, SHORTS)
+        return from_bfloat16(codes) if encoding is Encoding.BFLOAT16 else from_float16(codes)
+    code_bytes = c.CODE_BLOCK if encoding is Encoding.BLOCK8 else c.CODE_BLOCK // 2
+    block = weight + element // c.CODE_BLOCK * (c.SCALE_BYTES + code_bytes)
+    scale = load(block, SHORTS, is_vector=False)
+    codes = load(block + c.SCALE_BYTES + (element & (code_bytes - 1)), BYTES)
+    if encoding is Encoding.BLOCK8:
+        return from_block8(codes, scale)
+    shift = (element & code_bytes) >> 2  # by 4 bits in the second half of a block
+    return from_block4(codes.shift_in_zeros(shift.broadcast()) & 15, scale)
 
 
 @kernel
-def widen_vectors(target: Register, encoding: Register, source: Register, step: Register, count: Register) -> None:
-    """Convert `count` vectors of 16-bit codes, which lie `step` bytes apart, to consecutive vectors of float32."""
+def widen_vectors(
+    target: Register, encoding: Register, weight: Register, first: Register, step: Register, count: Register
+) -> None:
+    """Convert `count` vectors of a compact `weight` to consecutive vectors of float32.
+
+    They begin with the element `first`, and lie `step` elements apart. In 8 or 4 bits, both must be multiples of LANES.
+    """
     for case in switch(encoding, _COMPACT):
         with loop(count) as index:
-            codes = (source + index * step).load(SHORTS).convert("zext", INTS)
-            (target + index * VECTOR_BYTES).store(_widen(ENCODINGS[case], codes))
+            values = _widen(ENCODINGS[case], weight, first + index * step, is_vector=True)
+            (target + index * VECTOR_BYTES).store(values)
 
 
 @kernel
-def widen_element(target: Register, encoding: Register, source: Register) -> None:
-    """Convert one 16-bit code to float32, without reading any memory after that code."""
-    codes = source.load(SHORTS.element).convert("zext", INTS.element).broadcast()
+def widen_element(target: Register, encoding: Register, weight: Register, element: Register) -> None:
+    """Convert one element of a compact `weight` to float32, without reading any memory after its code."""
     for case in switch(encoding, _COMPACT):
-        target.store(_widen(ENCODINGS[case], codes).first_lane())
+        target.store(_widen(ENCODINGS[case], weight, element, is_vector=False).first_lane())
 
 
 @kernel

@@ -21,6 +21,7 @@ from hydra_node.compute.exact.fused.instructions import (
     ELEMENTS_PER_CLAIM,
     FIRST_STEP,
     HEADER,
+    IN_BLOCKS,
     LANES,
     NOWHERE,
     PACKED_BLOCK_BYTES,
@@ -200,14 +201,20 @@ def _map(words: Words, slots: Words, unit: int, scratch: int, registers: Words) 
 
 
 @_compiled
-def _widen(target: int, encoding: int, codes: int, stride: int, count: int) -> None:
-    """Like `_copy`, from a compact weight to a contiguous buffer."""
+def _has_whole_vectors(encoding: int, first: int, step: int) -> bool:
+    """Return whether `kernels.widen_vectors` can read a weight from the element `first` on, at such a `step`."""
+    return encoding < IN_BLOCKS or (first | step) % LANES == 0
+
+
+@_compiled
+def _widen(target: int, encoding: int, weight: int, first: int, stride: int, count: int) -> None:
+    """Like `_copy`, from the element `first` of a compact weight to a contiguous buffer."""
     done = 0
-    if stride == 1:
-        kernels.widen_vectors(target, encoding, codes, 2 * LANES, count // LANES)
+    if stride == 1 and _has_whole_vectors(encoding, first, LANES):
+        kernels.widen_vectors(target, encoding, weight, first, LANES, count // LANES)
         done = count // LANES * LANES
     for index in range(done, count):
-        kernels.widen_element(target + 4 * index, encoding, codes + 2 * index * stride)
+        kernels.widen_element(target + 4 * index, encoding, weight, first + index * stride)
 
 
 @_compiled
@@ -220,15 +227,15 @@ def _stage(stage: int, matrix: Words, slots: Words, batch: int, panel: int, bloc
     source = slots[matrix[0]] + 4 * first
     is_column_major = row_stride == 1 and rows == LANES
     if encoding != PLAIN:
-        codes = slots[matrix[0]] + 2 * first
-        if is_column_major:
-            kernels.widen_vectors(stage, encoding, codes, 2 * stride, columns)
+        weight = slots[matrix[0]]
+        if is_column_major and _has_whole_vectors(encoding, first, stride):
+            kernels.widen_vectors(stage, encoding, weight, first, stride, columns)
             return int(columns)
         # Widen the rows into the scratch space after the stage, and go on as if they had been float32.
         source = stage + 2 * BLOCK * VECTOR_BYTES
         for row in range(rows):
-            _widen(source + 4 * row * BLOCK, encoding, codes + 2 * row * row_stride, stride, columns)
-        row_stride, stride = BLOCK, 1
+            _widen(source + 4 * row * BLOCK, encoding, weight, first + row * row_stride, stride, columns)
+        row_stride, stride, is_column_major = BLOCK, 1, False
     done = 0
     if is_column_major:
         kernels.copy_vectors(stage, source, 4 * stride, columns)
@@ -322,7 +329,7 @@ def _gather(words: Words, slots: Words, unit: int, scratch: int) -> None:
     elif encoding == PLAIN:
         _copy(target, 1, _place(words, 0, slots) + 4 * row * row_stride, stride, width)
     else:
-        _widen(target, encoding, slots[words[0]] + 2 * (words[1] // 4 + row * row_stride), stride, width)
+        _widen(target, encoding, slots[words[0]], words[1] // 4 + row * row_stride, stride, width)
 
 
 @_compiled
@@ -403,7 +410,7 @@ def take_part(code: Words, slots: Words, counters: int, scratch: int, registers:
 def _entry_point() -> Callable[[Words, Words, int, int, Words], None]:
     # Numba renews its cache when this file or a captured value changes, but not when the kernels do.
     folder = Path(__file__).parent
-    definitions = [folder.parent / name for name in ("constants.py", "graph.py", "weights.py")]
+    definitions = [folder.parent / name for name in ("constants.py", "graph.py")]
     sources = [*sorted(folder.glob("*.py")), *definitions]
     version = blake3(b"".join(source.read_bytes() for source in sources)).hexdigest()
 

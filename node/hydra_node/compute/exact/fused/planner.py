@@ -5,7 +5,7 @@ intermediate results never leave the cache. An operand of several matrix product
 once for all runs. And all other results share one buffer, the arena, so that a run allocates nothing.
 
 Where memory is short, frozen weights are not kept in quantized form. Each product then quantizes its weight again, a
-strip of rows at a time, straight from the 16 bits in which it is stored.
+strip of rows at a time, straight from the codes in which it is stored.
 
 Instructions name each buffer by a number, its *slot*. The classes in `Slot` tell an executor what to put there.
 """
@@ -100,7 +100,7 @@ class PackedWeight:
 
 @dataclass(frozen=True)
 class WidenedWeight:
-    """Tells an executor to supply a float32 copy of the frozen input `name`, which is stored in 16 bits.
+    """Tells an executor to supply a float32 copy of the frozen input `name`, which is stored in fewer bits.
 
     Only the rare weight that is read by anything but matrix products and lookups needs such a copy.
     """
@@ -257,7 +257,7 @@ def _fuse(graph: Graph) -> dict[int, list[int]]:
 def read_as_float32(graph: Graph) -> set[int]:
     """Return the indices of a graph's nodes whose results must be in memory as 32-bit elements.
 
-    Those are the nodes that anything but a matrix product or a lookup reads, since only these two can read 16-bit
+    Those are the nodes that anything but a matrix product or a lookup reads, since only these two can read compact
     weights.
     """
     nodes = {view.node for view in graph.outputs.values()}

@@ -28,6 +28,7 @@ DOUBLES = ir.VectorType(ir.DoubleType(), LANES)
 INTS = ir.VectorType(_INT32, LANES)
 LONGS = ir.VectorType(_INT64, LANES)
 SHORTS = ir.VectorType(_INT16, LANES)
+BYTES = ir.VectorType(ir.IntType(8), LANES)
 FOUR_INTS = ir.VectorType(_INT32, 4)
 WORD = _INT64
 VECTOR_TYPES = {DType.FLOAT: FLOATS, DType.INT: INTS}

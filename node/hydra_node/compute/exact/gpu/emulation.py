@@ -80,7 +80,8 @@ def _read(load: ir.Load, elements: Array, contents: Contents) -> Array:
     words, encoding = contents[load.buffer], load.buffer.encoding
     if encoding is Encoding.FLOAT32:
         return words[elements]
-    return widen(CompactWeight(encoding, words.view(encoding.code_type)[elements])).view(np.int32)
+    weight = CompactWeight.of_buffer(encoding, words.data, (int(elements.max(initial=0)) + 1,))
+    return widen(weight)[elements].view(np.int32)
 
 
 def _evaluate(step: ir.Step, fusion: ir.Fusion, values: Sequence[Array], contents: Contents) -> Array:

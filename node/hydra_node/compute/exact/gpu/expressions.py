@@ -95,6 +95,8 @@ def definitions() -> str:
         f"#define MIN_PEAK_BITS {functions.MIN_PEAK_BITS}",
         _function("from_bfloat16", [_I], functions.from_bfloat16),
         _function("from_float16", [_I], functions.from_float16),
+        _function("from_block8", [_I, _I], functions.from_block8),
+        _function("from_block4", [_I, _I], functions.from_block4),
         _function("scale_of", [_I], functions.scale_of),
         _function("gain_of", [_I], functions.gain_of),
         _function("quantize_pair", [_F, _F, _F], functions.quantize_pair),

@@ -7,7 +7,7 @@ they are rendered: the number of their runs, which strides are 0 or 1, and what 
 import numpy as np
 from msgspec.structs import replace
 
-from hydra_node.compute.exact.constants import BLOCK, LEVELS
+from hydra_node.compute.exact.constants import BLOCK, CODE_BLOCK, LEVELS
 from hydra_node.compute.exact.fused.instructions import ceil_div
 from hydra_node.compute.exact.gpu import emulation
 from hydra_node.compute.exact.gpu import launches as ir
@@ -82,7 +82,9 @@ class Miniature:
 
     def _load(self, load: ir.Load, size: int, beyond: int = 0) -> ir.Load:
         access, encoding = _shrink(load.access, size), load.buffer.encoding
-        count = 2 * ceil_div(_extent(access) + beyond, 2)  # whole words, even in 16 bits
+        count = 2 * CODE_BLOCK * ceil_div(_extent(access) + beyond, 2 * CODE_BLOCK)  # whole words in any encoding
+        if encoding.is_lossy:
+            return ir.Load(self._buffer(self._blocks(encoding, count), encoding), access, load.dtype)
         if load.dtype is DType.INT:
             values = self._random.integers(-2, _TERMS + 2, count, np.int32)
         else:
@@ -90,6 +92,13 @@ class Miniature:
             values = self._random.lognormal(0, 1, count).astype(np.float32)
             values *= self._random.choice(np.array([1, -1, 0], np.float32), count, p=[0.99, 0.007, 0.003])
         return ir.Load(self._buffer(stored_array(encode(values, encoding)), encoding), access, load.dtype)
+
+    def _blocks(self, encoding: Encoding, count: int) -> Array:
+        """Return `count` elements in 8 or 4 bits, without the compiled code that `encode` needs for that."""
+        blocks = self._random.integers(0, 256, (count // CODE_BLOCK, encoding.nbytes(CODE_BLOCK)), np.uint8)
+        blocks[self._random.random(blocks.shape) < 0.99] |= 0x88  # mostly positive levels
+        blocks.view(np.uint16)[:, 0] = self._random.integers(0x3A00, 0x3C00, len(blocks))  # from 2^-11 to 2^-7
+        return blocks.reshape(-1)
 
     def _dot(self, tiling: ir.Tiling, depth: int) -> ir.Dot:
         left, right = (self._buffer(emulation.pack(self._matrix((tiling.batch, rows, depth)))) for rows in tiling[1:])

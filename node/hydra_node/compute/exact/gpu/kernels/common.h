@@ -33,6 +33,29 @@ FUNCTION void load_four_float32(GLOBAL const int *source, uint at, int *values) 
 FUNCTION void load_four_bfloat16(GLOBAL const int *source, uint at, int *values) { LOAD_FOUR_CODES(from_bfloat16) }
 FUNCTION void load_four_float16(GLOBAL const int *source, uint at, int *values) { LOAD_FOUR_CODES(from_float16) }
 
+// A block of 32 elements is its scale, and then 16 or 8 ushorts with their codes. weights.py describes it.
+FUNCTION GLOBAL const ushort *block_of(GLOBAL const int *source, uint at, uint bits) { return (GLOBAL const ushort *)source + at / 32 * (1 + 2 * bits); }
+
+// Return the codes of the element `at` and, if that is even, of the next, in the lowest bits of two bytes.
+FUNCTION uint codes_of_8_bits(GLOBAL const ushort *block, uint at) { return block[1 + at % 32 / 2] >> (at % 2 * 8); }
+FUNCTION uint codes_of_4_bits(GLOBAL const ushort *block, uint at) { return block[1 + at % 16 / 2] >> (at % 2 * 8 + at % 32 / 16 * 4) & 0x0F0F; }
+
+#define LOAD_FROM_BLOCK(bits)                                                                       \
+  FUNCTION int load_block##bits(GLOBAL const int *source, uint at) {                                \
+    GLOBAL const ushort *block = block_of(source, at, bits);                                        \
+    return from_block##bits(codes_of_##bits##_bits(block, at) & 0xFF, block[0]);                    \
+  }                                                                                                 \
+  FUNCTION void load_four_block##bits(GLOBAL const int *source, uint at, int *values) {             \
+    GLOBAL const ushort *block = block_of(source, at, bits);                                        \
+    UNROLL for (uint i = 0; i < 4; i += 2) {                                                        \
+      uint codes = codes_of_##bits##_bits(block, at / 4 * 4 + i);                                   \
+      values[i] = from_block##bits(codes & 0xFF, block[0]), values[i + 1] = from_block##bits(codes >> 8, block[0]); \
+    }                                                                                               \
+  }
+
+LOAD_FROM_BLOCK(8)
+LOAD_FROM_BLOCK(4)
+
 // Add what one pair of lines contributes to an element of a product.
 FUNCTION float add_term(float total, int dot, int left_scale, int right_scale) {
   return total + convert_float_rte(dot) * as_float(left_scale) * as_float(right_scale);
