@@ -24,8 +24,11 @@ ListKind = Literal["words", "categories", "tags"]
 """The kinds of columns that only datasets of Hydra 0.5 have. They can be exported, but not collected or trained on."""
 LIST_KINDS = get_args(ListKind)
 Kind = Literal["text", "messages", "image", "audio", "array", "tokens", LabelKind, ListKind]
-Role = Literal["input", "label", "prompt", "completion", "system", "tools", "unused"]
-"""How training uses a column. `system` and `tools` are a conversation's system prompt and JSON list of tool schemas."""
+Role = Literal["input", "label", "prompt", "completion", "rejected", "system", "tools", "unused"]
+"""How training uses a column. `system` and `tools` are a conversation's system prompt and JSON list of tool schemas.
+
+`rejected` is an answer to which people preferred the row's `completion`.
+"""
 
 Row = dict[str, Any]
 """Values by column name. A missing value is None. Otherwise the type follows the column's kind:

@@ -5,7 +5,7 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.system import terminal
 
 SUPPORTED_TASKS = (
-    "text or image classification, regression on texts, language modeling and chat, "
+    "text or image classification, regression on texts, language modeling and chat, preference pairs, "
     "transcription, or classification and regression on tables"
 )
 """What jobs can train, for the errors that refuse anything else."""
@@ -52,7 +52,7 @@ def no_effect_error(option: str, lacking: str) -> InvalidDataError:
 
 
 def unsupported_task_error(task: str, remedy: str) -> InvalidDataError:
-    """Return the error for data that is meant for a `task` which Hydra cannot train, such as "preference pairs"."""
+    """Return the error for data for a `task` which Hydra cannot train, such as "extractive question answering"."""
     return InvalidDataError(
         f"the data looks like {task}, which Hydra does not support",
         expected=f"data for {SUPPORTED_TASKS}",

@@ -79,6 +79,9 @@ def _keeping_roles(columns: Sequence[Column], options: ReadOptions) -> ReadOptio
         named[role] = ",".join(each.name for each in kept if each.role == role)
     for kind in ("text", "image", "messages"):
         named[kind] = ",".join(each.name for each in inputs if each.kind == kind)
+    named["chosen"], named["rejected"] = "", ",".join(each.name for each in with_role(kept, "rejected"))
+    if named["rejected"]:
+        named["chosen"], named["completion"] = named["completion"], ""
     if named["messages"]:
         named["prompt"] = ""  # the turns before a conversation are found by their column's name
     if any(getattr(options, option) for option in named):

@@ -127,7 +127,8 @@ class JobRequest(Options):
     def test_columns(self) -> ReadOptions:
         """How to read the test set. The other options choose columns, and a dropped one may define its groups."""
         shared = ("encoding", "parts", "tier", "keep_marks", "skip_unlabeled", "skip_unusable")
-        return ReadOptions(**{name: getattr(self.columns, name) for name in shared})
+        pairs = ("prompt", "chosen", "rejected") if self.columns.chosen else ()  # they are stored under other names
+        return ReadOptions(**{name: getattr(self.columns, name) for name in (*shared, *pairs)})
 
     def _check_model_fits(self) -> None:
         """Raise InvalidOptionError if options for a named model and for the sponsor's own module are mixed."""

@@ -6,6 +6,7 @@ work on the columns of many rows at once; see the package `batches`.
 1. `sources` finds the files, or has `hub` download them, and the package `parsing` turns each into untyped rows.
    `media` loads the photos and recordings that their cells name, which `file_lookup` finds and `parts` cuts.
    The package `speech` reads annotated recordings in place of a table, and cleans transcripts.
+   The package `pairs` gives all layouts of preference pairs the same columns.
 2. `profile` summarizes each column. From that and from their `column_names`, `column_roles` and `labels` infer what the
    columns mean. `bookkeeping` recognizes IDs and timestamps, and `column_checks` refuses a doubtful guess.
    `row_flags` finds rows that are marked as unfit, `pixel_scale` chooses the divisor of pixels, and `descriptions`
@@ -46,6 +47,10 @@ class ReadOptions(Options):
     """Column of prompts, or A,B to join several."""
     completion: str = ""
     """Column of completions, or of the transcripts of recordings."""
+    chosen: str = ""
+    """Column of the preferred answers of preference pairs."""
+    rejected: str = ""
+    """Column of the other answers of preference pairs."""
     messages: str = ""
     """Column of conversations."""
     parts: str = ""
@@ -86,6 +91,12 @@ class ReadOptions(Options):
     def _validate(self) -> None:
         if not all("=" in each for each in self.skip_rows):
             raise InvalidOptionError("invalid --skip-rows", expected="COLUMN=VALUE, such as answer=reject")
+        if bool(self.chosen) != bool(self.rejected) or (self.chosen and self.chosen == self.rejected):
+            raise InvalidOptionError("--chosen and --rejected must name two different columns")
+        if self.chosen and (
+            self.label or self.label_kind or self.text or self.image or self.completion or self.messages
+        ):
+            raise InvalidOptionError("of the options that name columns, --chosen and --rejected allow only --prompt")
         if self.parts not in ("", "none") and len(set(self.parts.split(","))) != 2:
             raise InvalidOptionError("invalid --parts", expected="two columns, such as start,end, or none")
 

@@ -47,7 +47,10 @@ def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted:
     settled = {*roles, *omitted, *suspects, *options.skipped_values()}
     unused = {name: each for name, each in profiles.items() if name not in settled}
     texts = [name for name in inputs if roles[name][0] == "text"]
-    if _has_responses(roles):
+    if _has_pairs(roles):
+        # Further texts beside pairs are mostly the judges' reasons.
+        _check_prompt({name: each for name, each in unused.items() if _is_part_of_prompt(name, each)}, {})
+    elif _has_responses(roles):
         _check_prompt(unused, roles)
     elif texts and any(role == "label" for _, role in roles.values()):
         _check_labeled_text(unused, texts)
@@ -167,7 +170,12 @@ def _skipping_remedy(flags: dict[str, list[str]], profiles: Profiles) -> str:
 
 def _has_responses(roles: Roles) -> bool:
     has_target_text = any(kind == "messages" or role == "completion" for kind, role in roles.values())
-    return has_target_text and not _is_speech(roles)
+    return has_target_text and not (_is_speech(roles) or _has_pairs(roles))
+
+
+def _has_pairs(roles: Roles) -> bool:
+    """Return whether the rows are preference pairs. Their answers are compared, so a low rating does no harm."""
+    return ("messages", "rejected") in roles.values()
 
 
 def _is_speech(roles: Roles) -> bool:
@@ -193,7 +201,7 @@ def _check_prompt(unused: Profiles, roles: Roles) -> None:
     for name, profile in unused.items():
         # Alpaca's `text` repeats the other columns, as does a `prompt` beside a conversation.
         is_further_text = prompts and profile.is_prose and not column_names.matches(f"text|{_METADATA}", name)
-        if is_further_text or (profile.first and column_names.matches(_PART_OF_PROMPT, name.partition(".")[0])):
+        if is_further_text or _is_part_of_prompt(name, profile):
             lost.append(name)
     if not lost:
         return
@@ -206,6 +214,10 @@ def _check_prompt(unused: Profiles, roles: Roles) -> None:
         f"the responses may depend on columns that the model would not read: {abbreviate(lost)}",
         remedy=f"{include}, or pass {spell_option('--drop', *lost)} to leave them out",
     )
+
+
+def _is_part_of_prompt(name: str, profile: ColumnProfile) -> bool:
+    return bool(profile.first) and column_names.matches(_PART_OF_PROMPT, name.partition(".")[0])
 
 
 def _check_labeled_text(unused: Profiles, texts: list[str]) -> None:

@@ -53,7 +53,6 @@ _COMPLETIONS = (("completion", "response", "output"), ("solution",), ("answer",)
 _ANNOTATIONS = ("spans", "entities", "cats", "annotations", "relations")
 _TRANSCRIPTS = (("transcription", "transcript"), ("sentence",), ("text",), ("normalized_text",), ("word", "phrase"))
 _OTHER_TASKS = {
-    "preference pairs": ({"chosen", "rejected"}, {"chosen_response", "rejected_response"}),
     "pairs for training embeddings": ({"anchor", "positive"}, {"query", "positive"}, {"query", "pos"}),
     "extractive question answering": ({"context", "question", "answers"},),
 }

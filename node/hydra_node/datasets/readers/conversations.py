@@ -102,7 +102,7 @@ def to_messages(value: Any, *, is_prompt: bool) -> list[ChatMessage]:
     Raises:
         ValueError: The value is no conversation, or a message is malformed or has a flag such as `weight: 0`.
     """
-    turns = _parsed(value or [])
+    turns = parse_written(value or [])
     if is_prompt and not turns:
         return []
     if isinstance(turns, dict) and find_messages(turns):
@@ -212,7 +212,7 @@ def _to_call(given: dict[str, Any]) -> ToolCall:
     if not isinstance(function, dict) or not function.get("name"):
         raise ValueError("a tool call must have a name")
     # OpenAI writes the arguments as JSON text, which a template would quote a second time.
-    arguments = _parsed(function.get("arguments") or function.get("parameters") or function.get("args") or {})
+    arguments = parse_written(function.get("arguments") or function.get("parameters") or function.get("args") or {})
     if not isinstance(arguments, dict):
         raise TypeError("the arguments of a tool call must be a JSON object")
     call = ToolCall(type="function", function={"name": function["name"], "arguments": arguments})
@@ -223,14 +223,14 @@ def _to_call(given: dict[str, Any]) -> ToolCall:
 
 def _objects(value: Any) -> list[dict[str, Any]]:
     """Return none, one or several JSON objects as a list. The list and each of its items may be written as text."""
-    parsed = _parsed(value or []) or []
-    items = list(map(_parsed, parsed)) if isinstance(parsed, list) else [parsed]
+    parsed = parse_written(value or []) or []
+    items = list(map(parse_written, parsed)) if isinstance(parsed, list) else [parsed]
     if not all(isinstance(item, dict) for item in items):
         raise ValueError("tools and their calls must be JSON objects")
     return items
 
 
-def _parsed(value: Any) -> Any:
+def parse_written(value: Any) -> Any:
     """Return a value, or what it spells if it is a text: JSON, or a list as pandas writes it into a CSV file."""
     if not isinstance(value, str):
         return value

@@ -17,6 +17,7 @@ from hydra_node.datasets.readers import ReadOptions, Report, column_roles, hub
 from hydra_node.datasets.readers import media as media_files
 from hydra_node.datasets.readers.batches import rows as batches
 from hydra_node.datasets.readers.batches.rows import Batches, Records, RowBatch
+from hydra_node.datasets.readers.pairs.layouts import find_layout
 from hydra_node.datasets.readers.parsing import arrow, excel, formats, frames, records
 from hydra_node.datasets.readers.parsing.archives import ARCHIVES, Extractor, explain_read_errors, format_of
 from hydra_node.datasets.readers.parsing.files import File, SourceContext
@@ -150,7 +151,9 @@ class Source:
         whole = column_roles.WHOLE_COLUMNS.union(map(str.lower, named))
 
         def flatten(rows: Records) -> Records:
-            return ((where, records.flatten(record, whole)) for where, record in rows)
+            for where, record in rows:
+                pairs = find_layout(record, options)
+                yield where, records.flatten(record, whole.union(map(str.lower, pairs.columns)) if pairs else whole)
 
         nested = batches.by_record(written, flatten, lambda batch: batch.has(dict, list))
         first, flat = batches.peek(nested, _FIRST_ROWS)

@@ -67,6 +67,7 @@ def open_table(
     *,
     publishes: bool = False,
     pseudonyms: Pseudonyms | None = None,
+    to_judge: bool = False,
 ) -> Iterator[Table]:
     """Open a file, folder or archive, scan all its rows once, and yield a `Table` from which to read them typed.
 
@@ -77,6 +78,7 @@ def open_table(
         publishes: Whether the rows will leave this machine. Then `options.personal_data` applies, and photos lose their
             metadata, such as the GPS position and their owner's name.
         pseudonyms: Replaces the name of each recording's speaker. Without it, the names are read as they are.
+        to_judge: Whether pairs of answers keep their order and need no winner. See `answer_pairs`.
 
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
@@ -90,7 +92,7 @@ def open_table(
                 raise unused
             if unused:  # it may be meant for another of the command's files
                 report(f"{source}: {unused.what}")
-            table = Table(opened, options, publishes=publishes, pseudonyms=pseudonyms)
+            table = Table(opened, options, publishes=publishes, pseudonyms=pseudonyms, to_judge=to_judge)
             try:
                 table.scan()
                 yield table
@@ -112,7 +114,13 @@ class Table:
     """
 
     def __init__(
-        self, source: Source, options: ReadOptions, *, publishes: bool, pseudonyms: Pseudonyms | None = None
+        self,
+        source: Source,
+        options: ReadOptions,
+        *,
+        publishes: bool,
+        pseudonyms: Pseudonyms | None = None,
+        to_judge: bool = False,
     ) -> None:
         self.name = source.name
         self.options = options
@@ -121,7 +129,7 @@ class Table:
         self._source = source
         self.profiles: dict[str, ColumnProfile] = {}
         self._all_profiles: dict[str, ColumnProfile] = {}  # with empty ones for the dropped columns
-        self._selection = RowSelection(self.name, options, self.report, pseudonyms)
+        self._selection = RowSelection(self.name, options, self.report, pseudonyms, to_judge=to_judge)
         self.count = 0
         self._publishes = publishes
         self._screening: PersonalDataScan | None = None  # None if there is nothing left to decide
@@ -143,7 +151,7 @@ class Table:
             named = (name for name in batch.columns if name in declared or self.profiles[name].may_be_categories)
             self._sample.add(batch, set(named) - omitted)
         if not self.count:
-            raise InvalidDataError(f"{self.name} has no rows")
+            raise self._selection.pairs.nothing_left(self.name)
         if not self._left_out:
             self._all_profiles = self.profiles
         self.profiles = {name: each for name, each in self.profiles.items() if name not in omitted}
@@ -153,6 +161,13 @@ class Table:
         self.report(f"read {self.count:,} row(s) from {self.name}")
         for (name, value), count in self._selection.skipped.items():
             self.report(f"left out {count:,} row(s) whose {name!r} is {value!r}")
+        for line in self._selection.pairs.describe():
+            self.report(line)
+
+    @property
+    def has_pairs(self) -> bool:
+        """Whether the rows are pairs of answers, which have the columns of `preferences` whatever the file's layout."""
+        return self._selection.pairs.layout is not None
 
     def screen(self, published: Mapping[str, Column]) -> None:
         """Leave out the rows whose photo or recording is unusable, and handle personal data as `options.personal_data`
@@ -263,7 +278,9 @@ class Table:
         self._require_skipped_rows()
         omitted = bookkeeping.find(self._all_profiles).difference(self.options.use)
         try:
-            assigned = column_roles.assign(self.profiles, self.options, self._source.context.names, omitted)
+            assigned = self._selection.pairs.roles or column_roles.assign(
+                self.profiles, self.options, self._source.context.names, omitted
+            )
             column_roles.reject_unused_options(self.options, assigned)
             if flagged := column_checks.find_flags(self.profiles, assigned, self.options):
                 raise flagged

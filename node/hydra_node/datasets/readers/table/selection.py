@@ -1,4 +1,4 @@
-"""Choose the rows of a source that are read, and bring their labels, transcripts and speakers into their plain form."""
+"""Choose the rows of a source that are read, and give their labels, pairs, transcripts and speakers a plain form."""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -12,6 +12,7 @@ from hydra_node.datasets.readers import ReadOptions, Report, column_roles, value
 from hydra_node.datasets.readers.batches.cells import ABSENT, CellError, ColumnCells
 from hydra_node.datasets.readers.batches.rows import Batches, Record, Records, RowBatch, by_record
 from hydra_node.datasets.readers.batches.texts import Mask
+from hydra_node.datasets.readers.pairs.rows import PairRows
 from hydra_node.datasets.readers.speech import transcripts
 from hydra_node.datasets.spelling import spelling_key
 
@@ -21,16 +22,20 @@ class RowSelection:
 
     Attributes:
         label_names: The lowercase names of the columns that may hold labels.
+        pairs: Converts the rows if they are pairs of answers.
         skipped: How many rows the latest pass has left out for each column and value in `options.skip_rows`.
     """
 
-    def __init__(self, source_name: str, options: ReadOptions, report: Report, pseudonyms: Pseudonyms | None) -> None:
+    def __init__(
+        self, source_name: str, options: ReadOptions, report: Report, pseudonyms: Pseudonyms | None, *, to_judge: bool
+    ) -> None:
         self._source_name = source_name
         self._options = options
         self._report = report
         self._pseudonyms = pseudonyms
         usual = chain(*column_roles.LABELS, *column_roles.POSSIBLE_LABELS)
         self.label_names = {options.label.lower(), *usual} - {options.completion.lower()}
+        self.pairs = PairRows(options, to_judge=to_judge)
         self.skipped = Counter[tuple[str, str]]()
 
     def apply(self, batches: Iterable[RowBatch]) -> Batches:
@@ -38,7 +43,7 @@ class RowSelection:
         wanted = self._options.skipped_values()
         self.skipped = Counter({(name, value): 0 for name, each in wanted.items() for value in sorted(each)})
         kept = filter(None, (self._unskipped(self._without_lists(batch)) for batch in batches))
-        return by_record(kept, self._plain_speech, lambda batch: batch.has(values.Recording))
+        return by_record(self.pairs.convert(kept), self._plain_speech, lambda batch: batch.has(values.Recording))
 
     def _without_lists(self, batch: RowBatch) -> RowBatch:
         # Annotation tools write a single class as a list of one. But a target may be a text that looks like that.
