@@ -29,7 +29,7 @@ class UnusablePairError(Exception):
     """A well-formed row is no pair to learn from. The message continues the words "3 row(s)"."""
 
 
-class Answers(NamedTuple):
+class DividedRow(NamedTuple):
     """A prompt and two different answers to it, as chat messages.
 
     Attributes:
@@ -47,7 +47,7 @@ class Answers(NamedTuple):
     unread_fields: frozenset[str]
 
 
-def read_answers(record: Record, layout: Layout) -> Answers:
+def read_answers(record: Record, layout: Layout) -> DividedRow:
     """Return the prompt and the two answers of a row.
 
     Raises:
@@ -70,7 +70,7 @@ def read_answers(record: Record, layout: Layout) -> Answers:
     instruction = (system if isinstance(system, str) else "\n\n".join(each["content"] for each in system)).strip()
     if instruction and {"role": "system", "content": instruction} not in map(_gist, prompt):
         prompt.insert(0, ChatMessage(role="system", content=instruction))
-    return Answers(prompt, first, second, record.get(layout.tools) or reader.tools, frozenset(reader.unread_fields))
+    return DividedRow(prompt, first, second, record.get(layout.tools) or reader.tools, frozenset(reader.unread_fields))
 
 
 class _CellReader:

@@ -13,7 +13,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, row_flags, values
 from hydra_node.datasets.readers.batches.rows import Batches, Record, Records, RowBatch, gather
 from hydra_node.datasets.readers.pairs import layouts, verdicts
-from hydra_node.datasets.readers.pairs.dialogues import Answers, UnusablePairError, read_answers
+from hydra_node.datasets.readers.pairs.dialogues import DividedRow, UnusablePairError, read_answers
 from hydra_node.datasets.readers.pairs.layouts import Layout
 from hydra_node.datasets.readers.pairs.verdicts import Vote
 
@@ -136,7 +136,7 @@ class PairRows:
         self._unread_fields.update(answers.unread_fields)
         return pair | {_free_name(name, pair): cell for name, cell in others.items()}
 
-    def _note_disagreement(self, where: str, ranked: Answers, votes: tuple[Vote, ...]) -> None:
+    def _note_disagreement(self, where: str, ranked: DividedRow, votes: tuple[Vote, ...]) -> None:
         """Count a pair on which people disagree. It is kept, since the share of each side is what DPO estimates."""
         if len(set(votes)) > 1:
             self._kept["whose winner has a majority, but not all votes"].add(where)

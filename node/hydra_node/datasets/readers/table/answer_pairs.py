@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hydra_node.datasets import preferences
-from hydra_node.datasets.columns import ChatMessage, Column
+from hydra_node.datasets.columns import ChatMessage, Column, Row
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.pairs.rows import FIRST, SECOND, VOTES
@@ -49,8 +49,9 @@ def read_answer_pairs(
             )
         columns = {each.name: each for each in (preferences.PROMPT, FIRST, SECOND, Column(VOTES, "text", "unused"))}
         table.check_flags(columns)
-        rows = ((where, *row.values()) for where, row in table.rows(columns))
-        return [
-            AnswerPair(where, prompt, first, second, tuple(map(Vote, filter(None, (votes or "").split(",")))))
-            for where, prompt, first, second, votes in rows
-        ]
+        return [_to_pair(where, row) for where, row in table.rows(columns)]
+
+
+def _to_pair(where: str, row: Row) -> AnswerPair:
+    votes = tuple(Vote(each) for each in (row[VOTES] or "").split(",") if each)
+    return AnswerPair(where, row[preferences.PROMPT.name], row[FIRST.name], row[SECOND.name], votes)
