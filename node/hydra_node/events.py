@@ -255,6 +255,8 @@ class Plan(Event, frozen=True, kw_only=True):
         gradient_check: The result of the comparison with PyTorch, with the `distance` between the gradients.
         samples_per_s: The training speed of one core of this machine, on which the estimated times rest.
         core_speed: On a hosted network, that core's multiply-adds per second, to compare with `Computer.speed`.
+        card: The GB of the graphics cards for which the job is planned, or 0 if it is planned for CPUs.
+        speedup: How many times as fast as that core one trainer is expected to be, which is 1 without a card.
         baseline: The best cheap model, if the task has one: its `method`, its `metric` and its cross-validated `score`.
         larger_models: For speech, the larger models by name, smallest first, with their time relative to this one's.
         variants: For speech, the usual ways to train on the data, with their `model`, `is_quick` and `relative_cost`.
@@ -283,6 +285,8 @@ class Plan(Event, frozen=True, kw_only=True):
     micro_batch: int
     samples_per_s: float
     core_speed: float = 0.0
+    card: float = 0.0
+    speedup: float = 1.0
     baseline: dict[str, Any] | None = None
     larger_models: dict[str, float] = {}
     variants: list[dict[str, Any]] = []

@@ -125,6 +125,13 @@ class CardWatch:
             lines.append(f"{name}: {card.report.describe(objection)}")
         return tuple(lines or filter(None, [graphics_cards.untested_line(device)]))
 
+    def capacity(self, device: str) -> tuple[float, float]:
+        """Return the advertised GB of the smallest card that has passed its tests, and the speed of all such cards."""
+        good = [card.report for card in self._selected(device) if not card.report.fault]
+        # A card is sold by its gibibytes, of which its driver keeps a few percent.
+        sizes = (round(each.memory_bytes / 2**30) for each in good)
+        return min(sizes, default=0), sum(each.speed for each in good)
+
     def _selected(self, device: str) -> list[_WatchedCard]:
         return self._cards if device == self._surveyed else []
 

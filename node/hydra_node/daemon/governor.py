@@ -9,6 +9,7 @@ import threading
 from collections.abc import AsyncIterator, Callable
 from typing import NoReturn
 
+import psutil
 from msgspec.structs import replace
 
 from hydra_node.daemon import pause
@@ -85,6 +86,7 @@ class Governor:
         """Why the trainer should pause, as of the latest check, or "" if it may work."""
         self.core_speed = 0.0
         """The multiply-adds per second of one of this computer's cores, or 0 until they have been measured."""
+        self._memory = psutil.virtual_memory().total // 10**9
         self._stage = ""
         self._has_job = False
         self._is_forbidden = False
@@ -127,7 +129,13 @@ class Governor:
             for own_words, plain_words in _FOR_THE_HOST.items():
                 reason = reason.replace(own_words, plain_words)
         cores, speed = self._limits.usable_threads, self.core_speed * self._limits.cpu_limit
-        return [Computer("", is_tab=False, state=state, reason=reason[:MAX_TEXT_LENGTH], cores=cores, speed=speed)]
+        computer = Computer("", is_tab=False, state=state, reason=reason[:MAX_TEXT_LENGTH], cores=cores, speed=speed)
+        card, card_speed = self._cards.capacity(self._limits.device)
+        return [
+            dataclasses.replace(
+                computer, memory=self._memory, card=card, card_speed=card_speed * self._limits.cpu_limit
+            )
+        ]
 
     @contextlib.asynccontextmanager
     async def enforce_limits(self, apply: Callable[[Limits], None]) -> AsyncIterator[None]:

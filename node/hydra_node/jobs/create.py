@@ -36,6 +36,7 @@ from hydra_node.jobs.planning.price import Quote, parse_reward, quote, warn_of_t
 from hydra_node.jobs.request import JobRequest
 from hydra_node.jobs.saved_request import save_request
 from hydra_node.models.recipe import AUTO_MODEL, MODEL_KEYWORDS, SmallModel
+from hydra_node.networks.computers import fetch_computers
 from hydra_node.protocol.jobs.estimate import check_ceilings
 from hydra_node.session.node import WalletNode
 from hydra_node.session.own_host import is_hosted_in
@@ -153,7 +154,9 @@ def _plan(
     if chain is not None:
         make_plan = partial(make_plan, ceiling_bytes=chain.escrow.limits().max_memory_bytes or math.inf)
         if chain.deployment.chain_id == HOSTED_CHAIN:
-            make_plan = partial(make_plan, is_hosted=True)
+            make_plan = partial(
+                make_plan, is_hosted=True, computers=() if inputs.trainers else fetch_computers(chain.rpc)
+            )
         elif chain.deployment.chain_id in LOCAL_CHAINS:
             make_plan = partial(make_plan, default_links="lan")
 

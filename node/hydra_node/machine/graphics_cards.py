@@ -33,6 +33,7 @@ class CardReport(NamedTuple):
         cpu_speed: The same for one thread of the CPU.
         is_wrong: Whether the `fault` is that the card has computed a wrong bit.
         is_unfit: Whether the `fault` is that the card lacks something, such as tensor cores.
+        memory_bytes: The size of the card's memory.
     """
 
     name: str
@@ -43,6 +44,7 @@ class CardReport(NamedTuple):
     cpu_speed: float = 0.0
     is_wrong: bool = False
     is_unfit: bool = False
+    memory_bytes: int = 0
 
     @property
     def may_recover(self) -> bool:
@@ -164,7 +166,9 @@ def _examine_card(name: str) -> CardReport:
         card = cards.find(name)
     except DeviceError as error:
         return _unlisted(name, str(error))
-    report = CardReport(name, card.description, uuid=card.uuid, is_unfit=bool(card.missing))
+    report = CardReport(
+        name, card.description, uuid=card.uuid, is_unfit=bool(card.missing), memory_bytes=card.memory_bytes
+    )
     if fault := devices.find_fault(name):
         return report._replace(fault=fault.reason, is_wrong=fault.is_wrong)
     try:

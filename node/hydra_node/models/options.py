@@ -55,7 +55,9 @@ class TrainingOptions(Options):
     target_language: str | None = None
     """The language in which Whisper writes, by its code, such as sw. The default speech model needs none."""
     memory: Annotated[float, Meta(gt=0)] = DEFAULT_MEMORY
-    """Memory of the smallest machine that should fit the job, in GB."""
+    """Memory of the smallest machine that should fit the job, in GB. For a job on graphics cards, the default is 16."""
+    card: Annotated[float | None, Meta(ge=0, le=1024), COMMON] = None
+    """Plan for graphics cards with this many GB; 0 plans for CPUs. Default: the members' cards, or else CPUs."""
     image_size: Annotated[int | None, Meta(ge=8, le=4096)] = None
     """Side of an image, in pixels."""
     validation_split: Annotated[float | None, Meta(ge=0, le=0.9)] = None

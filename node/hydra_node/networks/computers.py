@@ -2,7 +2,7 @@
 
 A connection does not tell whether a laptop will train: one that runs on its battery stays connected all day. So each
 trainer describes itself to the host every few seconds, and the host's page does so for the tabs that people lend it.
-A report is only a member's word. It is shown to sponsors, and decides nothing about work or pay.
+A report is only a member's word. It enters the plans that sponsors confirm, and decides no share of work or pay.
 """
 
 import asyncio
@@ -56,6 +56,9 @@ class Computer:
         speed: The multiply-adds per second of each thread within its CPU limit, or 0 if it has not measured them.
         round_trip: The seconds in which the host answers it, or 0 if it has not measured them.
         uplink: The bytes per second that it can send to the host, or 0 if it has not measured them.
+        memory: Its main memory in GB, or 0 if it has not said so.
+        card: The memory in GB of the smallest graphics card on which it would train, or 0 if it has none.
+        card_speed: The multiply-adds per second of all those cards together.
     """
 
     name: Annotated[str, Meta(max_length=MAX_TEXT_LENGTH)]
@@ -66,6 +69,9 @@ class Computer:
     speed: Annotated[float, Meta(ge=0, le=1e15)] = 0.0
     round_trip: Annotated[float, Meta(ge=0, le=1e6)] = 0.0
     uplink: Annotated[float, Meta(ge=0, le=1e15)] = 0.0
+    memory: Annotated[float, Meta(ge=0, le=1e6)] = 0.0
+    card: Annotated[float, Meta(ge=0, le=1024)] = 0.0
+    card_speed: Annotated[float, Meta(ge=0, le=1e17)] = 0.0
 
     def __str__(self) -> str:
         subject = f"{self.name}'s tab" if self.is_tab else self.name

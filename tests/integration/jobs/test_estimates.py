@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 
 from hydra_node import JobRequest, TrainingOptions
+from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
@@ -69,3 +70,20 @@ def test_an_estimate_traces_two_shapes_and_discounts_their_padding() -> None:
     traced = estimates.representative_buckets(planned, lengths)
     assert [each.length for each in traced] == [20, 80]
     assert estimates.relative_padding(traced, planned, lengths) == (30 * 20 + 2 * 80) / sum(lengths)
+
+
+@pytest.mark.slow
+def test_a_plan_for_cards_states_their_times_and_not_this_cores(ipfs, monkeypatch) -> None:
+    monkeypatch.setattr(profiler, "measure_throughput", lambda *_, **__: 0.01)  # as for a large model
+    cid = str(table(ipfs))
+
+    def shown(**options):
+        request = JobRequest(model="mlp", data=cid, training=TrainingOptions(steps=40, batch=16, **options))
+        planned = plan(request, JobInputs({cid: cid}, []), ipfs, lambda _: None, is_estimate=True)
+        return plan_report.report_unpriced_plan(request, planned, lambda _: None, "")
+
+    on_cores, on_cards = shown(), shown(card=8)
+    assert (on_cores.card, on_cores.speedup) == (0, 1) and "card" not in on_cores.message
+    assert on_cards.speedup > 5 and on_cards.lan_seconds < on_cores.lan_seconds / 5
+    assert "a card with 8 GB in a computer with 16 GB; one alone would take" in on_cards.message
+    assert "2 trainers on such cards" in on_cards.message

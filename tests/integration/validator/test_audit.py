@@ -204,8 +204,10 @@ async def test_a_machine_that_fails_the_self_test_declines(world: World, monkeyp
 async def test_a_job_with_too_many_operations_is_declined_before_it_runs(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    changes: Any = {"hidden": (1000, 1000), "global_batch": 1 << 20, "steps": 1}
-    async with audited_job(world, {}, rate=1, window=60, **changes) as job:
-        sabotage(monkeypatch, world.folder, ("hydra_node.compute.exact.backends.executor", "", "crash"))
+    changes: Any = {"hidden": (2000, 2000), "global_batch": 1 << 20, "steps": 1}
+    async with audited_job(world, {}, rate=1, window=100, **changes) as job:
+        sabotage(
+            monkeypatch, world.folder, ("hydra_node.compute.engine.profiler.build_model_within_memory", "", "crash")
+        )
         with pytest.raises(UnsuitableJobError, match="an audit may take"):
             await judge_of(job).assess()

@@ -10,6 +10,7 @@ from hydra_node.chain.bindings.structs import Ballot, Result
 from hydra_node.chain.contracts.lifecycle import training_terms
 from hydra_node.compute.engine.contribution import execution_hash
 from hydra_node.compute.engine.profiler import InsufficientMemoryError
+from hydra_node.compute.exact.execution import CPU
 from hydra_node.compute.inputs import input_bytes
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
@@ -21,7 +22,7 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import certification_timing, registration
 from hydra_node.protocol.jobs.accusation_outcome import convictions
 from hydra_node.protocol.jobs.certified_head import certified_head_of
-from hydra_node.protocol.jobs.estimate import audit_seconds, check_ceilings, validator_disk_bytes
+from hydra_node.protocol.jobs.estimate import audit_seconds, check_ceilings, outlasts_job, validator_disk_bytes
 from hydra_node.runner.accusations import Judgment
 from hydra_node.system import filesystem
 from hydra_node.system.sandbox.process import SandboxFailedError
@@ -92,19 +93,33 @@ class TrainingJudge(Judge):
         if self.job.started_at:
             return 0.0  # a juror needs the model only for accusations
         self._samples_per_s = await job_resources.assess(resources, self._loading)
+        if resources.settings.device != CPU:  # the deadlines rest on the CPU, but the card sets the pace of the audits
+            self._samples_per_s = await self._measure(resources)
+        seconds = audit_seconds(resources.spec, resources.terms, self._samples_per_s, self._tickets_share())
+        if outlasts_job(seconds, self.job.duration) and not certification_timing.is_best_effort(
+            resources.spec, self._clock
+        ):
+            raise UnsuitableJobError(
+                f"its audits would take {seconds:,.0f} s on this machine, but the job lasts {self.job.duration:,} s",
+                remedy="validate with a graphics card, or raise the job's `duration`",
+            )
         # The stored blocks count, since a manifest can understate its size.
         inputs = [Cid.parse(cid) for cid in (resources.spec.dataset, resources.spec.program)]
         sizes = await asyncio.to_thread(self.services.host.store.present_sizes, inputs)
         self.pending_bytes = validator_disk_bytes(resources.spec, 0)
         self.retained_bytes = sum(sizes) + 4 * resources.spec.parameters
         self.spare_stake = await self._watch.call(self._client.training.bond_of, self.job_id)
-        return audit_seconds(resources.spec, resources.terms, self._samples_per_s, self._tickets_share())
+        return seconds
+
+    async def _measure(self, resources: JobResources) -> float:
+        """Return how many of the job's samples this validator recomputes in a second, on a GPU if it has one."""
+        return await resources.compute("the model", partial(sandboxed.measure, resources.settings))
 
     async def follow(self) -> None:
         """Check, certify and spot-check the job's steps as a member of its committee, until canceled."""
         resources = await self._load()
         if not self._samples_per_s:  # another process has accepted the job
-            self._samples_per_s = await resources.compute("the model", partial(sandboxed.measure, resources.settings))
+            self._samples_per_s = await self._measure(resources)
         if not self._find(events.TrainerJoined):  # such a job could otherwise hold its model in memory for days
             resources.close()
         spec, terms = resources.spec, resources.terms

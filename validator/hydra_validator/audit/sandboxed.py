@@ -6,6 +6,7 @@ the model again, or resumes the follower from the *journal*, which is the valida
 """
 
 import functools
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,6 +24,7 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import FlatModel, check_first_gradient
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState, checkpoint_buffers
+from hydra_node.compute.exact import devices
 from hydra_node.compute.exact.execution import CPU
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec
@@ -37,9 +39,6 @@ from hydra_node.runner import accusations
 from hydra_node.runner.journal import Journal, checkpoint_interval
 from hydra_node.runner.replay import Offense, ReplayVerdict, replay_contribution, replay_in_parts, sampler_after
 from hydra_validator.audit.follower import Follower, RefutedStep
-
-MAX_OPERATIONS_PER_SECOND = 2e11
-"""More than any processor core achieves. A job that is too slow to audit at this speed is declined without a trial."""
 
 
 class FollowerLostError(HydraError):
@@ -136,13 +135,15 @@ def run_trial(settings: JobSettings, window: int) -> tuple[float, float]:
         The samples per second that this machine recomputes, and its seconds for the costliest possible step.
 
     Raises:
-        HydraError: An input is invalid, this machine is too small, or no machine could audit the job within its voting
-            `window` of so many seconds.
+        HydraError: An input is invalid, or this machine is too small, or far too slow to audit the job within its
+            voting `window` of so many seconds.
     """
     ipfs = PipedClient()
     job = _open_job(ipfs, settings)
     operations = max(1.0, _mean_operations(ipfs, job))
-    _check_window(job.spec, MAX_OPERATIONS_PER_SECOND / operations, window)
+    # No graph is faster than a plain product, so this declines a hopeless job without running it. The count of its
+    # operations is an upper bound, by as much as a sponsor's stated costs may be off.
+    _check_window(job.spec, profiler.COST_TOLERANCE * devices.speed(CPU, time.thread_time) / operations, window)
     model = _build_model(job, CPU)
     return profiler.measure_throughput(model, job.samples), profiler.worst_step_seconds(model, job.samples)
 

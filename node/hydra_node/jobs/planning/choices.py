@@ -14,7 +14,7 @@ import msgspec
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.events import Plan
 from hydra_node.jobs.planning.crowd import SHORT_JOB_SECONDS
-from hydra_node.jobs.planning.forecast import job_seconds
+from hydra_node.jobs.planning.forecast import Yardstick, job_seconds
 from hydra_node.models.recipe import AUTO_MODEL, Variant
 from hydra_node.networks.computers import Computer, ComputerState
 
@@ -73,7 +73,8 @@ def quick_and_overnight(
 
         def seconds_on(trainers: Sequence[Computer], count: float) -> float:
             cost = variant.mean_cost(count, max(1, len(trainers)))
-            return count * job_seconds(spec, plan.samples_per_s / cost, plan.core_speed, trainers) / passes
+            yardstick = Yardstick(plan.samples_per_s / cost, plan.core_speed, plan.micro_batch, plan.card)
+            return count * job_seconds(spec, yardstick, trainers) / passes
 
         usual = passes * variant.relative_passes
         is_here = False

@@ -30,6 +30,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.jobs.inputs import JobInputs
 from hydra_node.jobs.planning.crowd import CROWD_SEATS, Crowd, LinkKind, worth
 from hydra_node.jobs.planning.drafting import draft_request
+from hydra_node.jobs.planning.machines import MachineKind, card_speedup
 from hydra_node.jobs.request import JobRequest
 from hydra_node.jobs.validation import (
     preparing_validation,
@@ -40,7 +41,7 @@ from hydra_node.models.recipe import (
     Variant,
 )
 from hydra_node.models.speech import recognizers
-from hydra_node.networks.computers import core_speed
+from hydra_node.networks.computers import Computer, core_speed
 from hydra_node.system.allocator import infrequent_garbage_collection, release_freed_memory
 from hydra_node.system.sandbox.scratch import temporary_folder
 
@@ -75,6 +76,8 @@ class JobPlan(NamedTuple):
         tab_bytes: For speech, the memory that the job takes in a browser's tab, or infinity if no tab has enough.
         predicted: The names of the columns that the model learns to predict.
         core_speed: The multiply-adds per second of one core of this machine, as a `Computer` reports its own.
+        machine: The kind of machine for which the job was planned.
+        speedup: How many times as fast as one core of this machine such a machine trains the job.
         is_estimate: Whether the spec's program and dataset are those of a sample, so that the job cannot be opened.
         defers_baseline: Whether this is an estimate that leaves it to the job to fit a baseline.
     """
@@ -98,6 +101,8 @@ class JobPlan(NamedTuple):
     tab_bytes: float = 0
     predicted: tuple[str, ...] = ()
     core_speed: float = 0.0
+    machine: MachineKind = MachineKind()
+    speedup: float = 1.0
     is_estimate: bool = False
     defers_baseline: bool = False
 
@@ -105,6 +110,11 @@ class JobPlan(NamedTuple):
     def passes(self) -> float:
         """How often the job trains on an average sample."""
         return self.spec.steps * self.spec.global_batch / self.train
+
+    @property
+    def trainer_speed(self) -> float:
+        """The samples per second of one trainer of the kind for which the job was planned."""
+        return self.speedup * self.samples_per_s
 
     def mean_cost(self, machines: int) -> float:
         """Return a sample's mean time relative to its first, since `machines` keep the frozen layers' results."""
@@ -123,6 +133,7 @@ def plan(
     is_hosted: bool = False,
     ceiling_bytes: float = math.inf,
     is_estimate: bool = False,
+    computers: Sequence[Computer] = (),
 ) -> JobPlan:
     """Turn a request into a program, samples and a spec, and measure what training takes. Blocking.
 
@@ -137,6 +148,7 @@ def plan(
         is_hosted: Whether the network admits only the members of a host.
         ceiling_bytes: The most memory that the network allows a job to need.
         is_estimate: Whether the plan is only shown. It may then rest on a sample of the rows; see `models.estimates`.
+        computers: The computers of a hosted network, for whose graphics cards the job is planned.
 
     Raises:
         InvalidRequestError: The model, the data and the options do not fit together.
@@ -149,7 +161,8 @@ def plan(
 
     # 1. Load the model, turn the data into its samples, and choose the batch size, steps and learning rate.
     report(Busy("reading the data"))
-    options = request.training
+    machine = MachineKind.choose(request.training, computers, ceiling_bytes)
+    options = replace(request.training, memory=machine.memory, card=machine.card)
     draft, written = draft_request(
         request, inputs, ipfs, report, publishes=publishes, is_hosted=is_hosted, is_estimate=is_estimate
     )
@@ -189,7 +202,9 @@ def plan(
         # 4. Fit the batch, the passes, the codec and the seats to a crowd of that speed. On a hosted network, one
         # trainer can start any job.
         size = min(len(inputs.trainers) or CROWD_SEATS, MAX_SEATS) if publishes else 1
-        crowd = Crowd(request.links or default_links, speed, size, _smallest_share(program))
+        own_speed = core_speed() if is_hosted or machine.card else 0.0
+        speedup = card_speedup(machine.card_speed, own_speed, program.manifest.granularity / speed)
+        crowd = Crowd(request.links or default_links, speedup * speed, size, _smallest_share(program))
         passes = program.spec.steps * program.spec.global_batch / len(train)
         crowd = crowd.with_caches(next((each.frozen_share for each in variants if each.is_planned), 0), passes)
         starts_with_one = is_hosted and not options.min_trainers
@@ -233,7 +248,9 @@ def plan(
             free_model=speech.free_model(is_default=prepared.may_export_baseline) if speech else "",
             tab_bytes=tab_bytes,
             predicted=_predicted_columns(ipfs, spec.provenance.dataset),
-            core_speed=core_speed() if is_hosted else 0.0,
+            core_speed=own_speed,
+            machine=machine,
+            speedup=speedup,
             is_estimate=bool(estimate),
             defers_baseline=defers,
         )

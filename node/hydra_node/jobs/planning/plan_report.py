@@ -22,22 +22,29 @@ from hydra_node.evaluation.curve import PATIENCE
 from hydra_node.evaluation.validation_text import describe_baseline, warn_of_strong_baseline
 from hydra_node.events import Listener, Notice, Plan
 from hydra_node.jobs.assurance import PLAN_WORDING, Assurance
-from hydra_node.jobs.planning.forecast import job_seconds
+from hydra_node.jobs.planning.forecast import Yardstick, job_seconds
 from hydra_node.jobs.planning.plan import DEFAULT_AUDIT_RATE, JobPlan
-from hydra_node.jobs.planning.price import Quote
+from hydra_node.jobs.planning.price import Quote, count_auditors
 from hydra_node.jobs.request import JobRequest
 from hydra_node.models import phones
 from hydra_node.networks.computers import Computer, ComputerState, fetch_computers
 from hydra_node.protocol.jobs.certification_timing import describe_best_effort
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
-from hydra_node.protocol.jobs.estimate import LAN_SPEED, ResourceEstimate, estimate, fully_seated
+from hydra_node.protocol.jobs.estimate import (
+    LAN_SPEED,
+    ResourceEstimate,
+    audit_seconds,
+    estimate,
+    fully_seated,
+    outlasts_job,
+)
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.system.terminal import format_number, pluralize
 
-_MAIN_LINES = ("data", "model", "baseline", "passes", "time", "tabs", "sizes", "local", "cost")
+_MAIN_LINES = ("data", "model", "baseline", "passes", "cards", "time", "tabs", "sizes", "local", "cost")
 """The labels of the lines that every plan shows. The others are shown on request, and `_RISKS` become warnings."""
 _NOTABLE_SPEEDUP = 1.1
-_RISKS = ("risk", "poison", "decline")
+_RISKS = ("risk", "poison", "decline", "auditors")
 
 
 def report_local_plan(request: JobRequest, plan: JobPlan, report: Listener, threads: int) -> Plan:
@@ -61,7 +68,7 @@ def report_unpriced_plan(request: JobRequest, plan: JobPlan, report: Listener, r
 
     def needs_of(spec: TrainingSpec) -> ResourceEstimate:
         return estimate(
-            spec, None, plan.samples_per_s, plan.input_bytes, validators=1, mean_cost=plan.mean_cost(spec.min_trainers)
+            spec, None, plan.trainer_speed, plan.input_bytes, validators=1, mean_cost=plan.mean_cost(spec.min_trainers)
         )
 
     needs = needs_of(plan.spec)
@@ -77,8 +84,13 @@ def report_priced_plan(client: ChainClient, request: JobRequest, plan: JobPlan, 
     lines = _describe_training(request, plan, _describe_publicity(plan))
     lines |= _describe_swarm(plan, price.needs, price.seated_needs)
     lines |= _describe_terms(plan.spec, price, client.currency)
+    lines["auditors"] = _warn_of_slow_validators(plan, price, count_auditors(client) or 1)
     if best_effort := describe_best_effort(plan.spec, client.deployment.chain_id):
-        lines |= {"audits": best_effort, "decline": ""}  # that warning assumes a fixed amount of replays
+        lines |= {
+            "audits": best_effort,
+            "decline": "",
+            "auditors": "",
+        }  # those warnings assume a fixed amount of replays
         if request.payment.audit_rate is not None:
             report(Notice("warning: on a hosted network, an audit rate has an effect only if it is 0 or 1"))
     if plan.is_hosted:  # credits are no cost, and the host's validator takes any fee
@@ -128,6 +140,8 @@ def _report_plan(
         micro_batch=plan.micro_batch,
         samples_per_s=plan.samples_per_s,
         core_speed=plan.core_speed,
+        card=plan.machine.card,
+        speedup=plan.speedup,
         baseline=msgspec.to_builtins(baseline),
         larger_models={
             each.model: each.relative_cost for each in plan.variants if each.model and each.relative_cost > 1
@@ -217,9 +231,11 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: Resour
     memory = profiler.TRAINER_RUNTIME_BYTES + profiler.state_bytes(spec, profiler.TRAINER_VECTORS) + plan.working_bytes
     duration = _describe_duration(plan, needs)
     link_speed = LAN_SPEED if plan.crowd.links == "lan" else spec.min_link_speed
+    kind = "on such cards" if plan.speedup > 1 else "as fast as one core here"
     lines = {
         "exchange": f"{spec.codec} vectors of {decimal(vector_format(spec).width)}",
-        "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one core here",
+        "cards": _describe_cards(plan),
+        "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} {kind}",
         "sizes": _describe_sizes(plan, _duration(plan, needs), spec.min_trainers, needs.download_bytes / link_speed),
         "seats": _describe_seats(plan, needs, seated_needs),
         "local": _compare_with_local(plan, needs, seated_needs),
@@ -227,11 +243,40 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: Resour
         "disk": f"about {decimal(needs.disk_bytes)} per trainer; only the base model is kept after the settlement",
         "memory": f"about {decimal(memory)} per trainer",
     }
+    if plan.speedup > 1 and spec.seats > spec.min_trainers:
+        lines["time"] += f", and {_duration(plan, seated_needs)} with {spec.seats}"
     if plan.tab_bytes:
         # Elsewhere, a tab needs somebody's gateway, so this is only a detail of the plan.
         label = "tabs" if plan.is_hosted and not plan.trainers else "browsers"
         lines[label] = phones.describe_tabs(spec, plan.samples_per_s, plan.tab_bytes)
     return lines
+
+
+def _describe_cards(plan: JobPlan) -> str:
+    """Say for which graphics cards a job is planned, and how long one alone would take. Without any, return ""."""
+    machine = plan.machine
+    if not machine.card:
+        return ""
+    if plan.speedup == 1:
+        return "the model is too small to gain from a graphics card"
+    basis = "by the members' measurements" if machine.is_measured else "an assumption from its size"
+    alone = timedelta(seconds=math.ceil(_local_duration(plan).total_seconds() / plan.speedup))
+    return (
+        f"the job fits a card with {machine.card:g} GB in a computer with {machine.memory:g} GB; one alone would take "
+        f"about {alone}, at {format_number(plan.trainer_speed)} samples/s ({basis})"
+    )
+
+
+def _warn_of_slow_validators(plan: JobPlan, price: Quote, validators: int) -> str:
+    """Say that a job needs validators with graphics cards, if a CPU's audits would outlast its training. Or else ""."""
+    seconds = audit_seconds(plan.spec, price.terms, plan.samples_per_s, 1 / validators)
+    if plan.speedup == 1 or seconds <= _duration(plan, price.needs).total_seconds():
+        return ""
+    outcome = "declines the job" if outlasts_job(seconds, price.offer.duration) else "makes the trainers wait"
+    return (
+        f"this job needs validators with graphics cards. One with only a CPU would take about "
+        f"{timedelta(seconds=round(seconds))} for its audits, and {outcome}"
+    )
 
 
 def _describe_ready_computers(plan: JobPlan, computers: Sequence[Computer]) -> dict[str, str]:
@@ -242,7 +287,8 @@ def _describe_ready_computers(plan: JobPlan, computers: Sequence[Computer]) -> d
     if not ready:
         return {}
     speed = plan.samples_per_s / plan.mean_cost(len(ready))
-    together = timedelta(seconds=math.ceil(job_seconds(plan.spec, speed, plan.core_speed, ready)))
+    yardstick = Yardstick(speed, plan.core_speed, plan.micro_batch, plan.machine.card)
+    together = timedelta(seconds=math.ceil(job_seconds(plan.spec, yardstick, ready)))
     cores = min(joblib.cpu_count(), math.ceil(plan.spec.global_batch / plan.micro_batch))
     alone = _local_duration(plan, cores)
     verdict = "--local is at least as fast as this job" if alone <= together else "with --local"

@@ -98,7 +98,13 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
     market = _market(client, reward)
     asked_fee = chosen(payment.validator_fee)
     terms, pay, fee, overhead = pricing.price(
-        spec, samples_per_s, market, reward, fee=asked_fee, rate=chosen(payment.rate), stake=chosen(payment.min_stake)
+        spec,
+        plan.trainer_speed,
+        market,
+        reward,
+        fee=asked_fee,
+        rate=chosen(payment.rate),
+        stake=chosen(payment.min_stake),
     )
     if not pay:
         raise InvalidOptionError(
@@ -127,13 +133,16 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
     pacing = None if is_best_effort(spec, clock) else terms  # without terms, an estimate leaves out the audits
 
     def needs_of(each: TrainingSpec, mean_cost: float) -> ResourceEstimate:
-        found = estimate.estimate(each, pacing, samples_per_s, plan.input_bytes, market.validators, mean_cost=mean_cost)
+        found = estimate.estimate(
+            each, pacing, plan.trainer_speed, plan.input_bytes, market.validators, mean_cost=mean_cost
+        )
         return found.no_faster_than(certifying)
 
     needs, seated_needs = (
         needs_of(each, plan.mean_cost(each.min_trainers)) for each in (spec, estimate.fully_seated(spec))
     )
     # The voting window must let a validator that is slower than this machine download the job and replay steps.
+    # That holds for its CPU, whatever the trainers have, since a graphics card's result convicts nobody.
     audit_seconds = estimate.audit_window(spec, samples_per_s, plan.input_bytes)
     slow_validator = samples_per_s / estimate.TIME_MARGIN
     catch_up = estimate.catch_up_seconds(spec, terms, slow_validator, clock)
@@ -144,7 +153,10 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
     # The duration covers the time for trainers to find the job, and the training on the slowest links.
     training_seconds = needs_of(spec, mean_cost=1).slow_link_seconds  # a trainer may have no room for a cache
     join_seconds = min(spare_seconds(client, JOIN_SECONDS), limits.max_duration // 2)
-    working = join_seconds + estimate.with_margin(training_seconds, limits.max_duration - join_seconds)
+    training_limit = limits.max_duration - join_seconds
+    if plan.is_hosted:  # where waiting costs nothing, and laptops go on once the cards have left
+        training_seconds = max(training_seconds, min(round(plan.speedup * training_seconds), training_limit))
+    working = join_seconds + estimate.with_margin(training_seconds, training_limit)
     # Trainers stop a window before the deadline, which must be at most half of the duration.
     with_closing = max(working, window) + window
     duration = max(working, min(with_closing, limits.max_duration))

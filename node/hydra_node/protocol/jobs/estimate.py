@@ -39,6 +39,7 @@ _MIN_BACKLOG_STEPS, _MAX_BACKLOG_STEPS = 4, 64
 _ACCUSATIONS = 4  # how many accusations a validator is expected to hold, or to judge in one round
 _RECORD_BYTES_PER_TRAINER = 1024  # its part of a step's record, and its vote
 _LARGE_SWARM = 64
+_BRIEF_AUDIT_SECONDS = 3600
 
 
 class ResourceEstimate(NamedTuple):
@@ -176,6 +177,15 @@ def audit_seconds(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float
     if 0 < spec.audit_rate < 1:
         replayed_steps += spec.steps * deterrence.replay_probability(terms, spec.global_batch / spec.min_trainers)
     return replayed_steps * spec.global_batch / samples_per_s + spec.steps * spec.parameters / PARAMETERS_PER_SECOND
+
+
+def outlasts_job(seconds: float, duration: int) -> bool:
+    """Return whether a validator declines a job of this `duration`, because its audits would take so many `seconds`.
+
+    Trainers wait for the audits, so the job would end unfinished. Less than an hour of audits is never a reason, since
+    a sponsor may cut a job short on purpose.
+    """
+    return seconds > max(duration, _BRIEF_AUDIT_SECONDS)
 
 
 def audit_overhead(spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, validators: int) -> float:
