@@ -59,7 +59,6 @@ nav:
       - how-to/collect-data.md
       - how-to/contribute-data.md
       - how-to/review.md
-      - how-to/dashboard.md
       - how-to/run-a-gateway.md
       - how-to/compute-on-a-phone.md
       - how-to/pytorch-loop.md
