@@ -63,14 +63,13 @@ nav:
       - how-to/compute-on-a-phone.md
       - how-to/pytorch-loop.md
       - how-to/troubleshooting.md
-      - how-to/leave.md
+      - how-to/join-and-leave.md
   - On a public chain:
       - how-to/testnet.md
       - how-to/run-a-validator.md
       - how-to/run-a-node.md
   - Tutorials:
       - tutorials/quickstart.md
-      - tutorials/walkthrough.md
       - tutorials/fairer-model.md
       - tutorials/speech.md
   - Reference:

@@ -87,7 +87,7 @@ def campaign(host: Hosted, tmp_path: Path) -> str:
 @pytest.fixture
 def newcomer(host: Hosted, tmp_path: Path) -> Iterator[tuple[Path, int]]:
     """Join the network as documented. Yield the new HYDRA_HOME and the number of commands used."""
-    commands = documented_commands("tutorials/quickstart.md", "Join an existing network")
+    commands = documented_commands("how-to/join-and-leave.md", "Join a network")
     assert commands == [["join", "GROUP_LINK"]]
     done = run_in(tmp_path, "join", host.network.invite(uses=1).link, "--yes")
     assert done.returncode == 0, done.stderr

@@ -1,4 +1,4 @@
-"""Run the commands of docs/tutorials/quickstart.md verbatim, until the dashboard prints its URL."""
+"""Run the commands of docs/tutorials/quickstart.md verbatim."""
 
 import re
 import shutil
@@ -13,14 +13,17 @@ from hydra_node.system import supervisor
 from tests.support.commands import run_in
 from tests.support.tutorials import blocks_of, shell_running
 
+INSTALL, FIRST_JOB, RESULT, *_GETTING_PAID = blocks_of("quickstart.md")
+GETTING_PAID = [command for block in _GETTING_PAID for command in block]
+
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_a_first_job_takes_three_commands(tmp_path: Path) -> None:
-    (install, activate), first_job, (export, dashboard), _join = blocks_of("quickstart.md")
-    assert install == "make install" and len(first_job) == 3
+    (install, activate), (export, dashboard) = INSTALL, RESULT
+    assert install == "make install" and len(FIRST_JOB) == 3
     home = tmp_path / "home"
-    with shell_running([activate, *first_job, export, f"exec {dashboard}"], tmp_path, home) as shell:
+    with shell_running([activate, *FIRST_JOB, export, f"exec {dashboard}"], tmp_path, home) as shell:
         assert shell.stdout is not None
         printed = ""
         while "the dashboard is at" not in printed:
@@ -47,3 +50,27 @@ def test_a_first_job_takes_three_commands(tmp_path: Path) -> None:
         assert workers.running(home / "devnet") == processes
         records = [supervisor.find(path, object) for path in home.glob("devnet/workers/*/process.json")]
     assert [record.process.running for record in records] == [False] * len(processes)
+
+
+def test_getting_paid_takes_at_most_twelve_plain_commands() -> None:
+    assert len(GETTING_PAID) <= 12
+    assert [command for command in GETTING_PAID if re.search(r"[;&|(]", command)] == []
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_a_wallet_is_paid_for_data_and_training_on_ganache(tmp_path: Path) -> None:
+    assert any("--chain ganache" in command for command in GETTING_PAID)
+    with shell_running(GETTING_PAID, tmp_path, tmp_path / "build" / "walkthrough") as shell:
+        printed, _ = shell.communicate(timeout=840)
+    (tmp_path / "printed.txt").write_text(printed)
+    assert shell.returncode == 0, printed
+    assert "may never start" not in printed
+    assert re.search(r"^\d+ of \d+ items accepted", printed, re.MULTILINE)
+    assert 'joined job 2 "Digit reader"' in printed
+    for_data, for_training = map(float, re.findall(r"^([\d.]+) HYDRA claimed", printed, re.MULTILINE))
+    assert for_data > 0 and for_training > 0
+    (fee,) = map(float, re.findall(r"items, fee ([\d.]+) HYDRA", printed))
+    (balance,) = map(float, re.findall(r"([\d.]+) HYDRA, and .* for gas", printed))
+    funded, staked = 1000, 100
+    assert balance == pytest.approx(funded - staked - fee + for_data + for_training, abs=0.05)
