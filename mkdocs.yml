@@ -78,7 +78,6 @@ nav:
       - reference/configuration.md
       - reference/job-file.md
       - reference/endpoints.md
-      - reference/rehearsal.md
       - reference/data-formats.md
       - reference/limits.md
       - reference/models.md
@@ -87,7 +86,6 @@ nav:
       - protocol.md
       - Contracts: reference/contracts.md
       - Gas costs: reference/gas.md
-      - Mutation testing: reference/mutants.md
       - Benchmarks: reference/benchmarks.md
       - reference/tried.md
       - reference/glossary.md
