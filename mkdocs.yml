@@ -77,7 +77,6 @@ nav:
       - reference/api.md
       - reference/configuration.md
       - reference/job-file.md
-      - reference/endpoints.md
       - reference/data-formats.md
       - reference/limits.md
       - reference/models.md
@@ -91,7 +90,6 @@ nav:
       - reference/glossary.md
   - Explanation:
       - explanation/architecture.md
-      - explanation/data-flow.md
       - explanation/planning.md
       - explanation/speech.md
       - explanation/training.md
@@ -102,7 +100,6 @@ nav:
       - explanation/p2p.md
       - explanation/storage.md
       - explanation/hosted-networks.md
-      - explanation/node.md
       - explanation/sandbox.md
       - explanation/chain.md
       - Data scoring: explanation/scoring.md

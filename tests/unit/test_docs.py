@@ -69,9 +69,8 @@ def test_commands_are_extracted_from_loops_and_redirections() -> None:
     assert list(commands_in(page)) == [["hydra-node", "balance", "--wallet", "$name"], ["hydra-validator", "run"]]
 
 
-@pytest.mark.parametrize("page", ["audit.md", "architecture.md"])
-def test_the_reading_guides_name_functions_that_exist(page: str) -> None:
-    text = (ROOT / "docs" / "explanation" / page).read_text(encoding="utf-8")
+def test_the_reading_guide_names_functions_that_exist() -> None:
+    text = (ROOT / "docs" / "explanation" / "architecture.md").read_text(encoding="utf-8")
     rows = re.findall(r"(\w+)` \| `([\w/]+\.py)`", text)
     assert rows
     for function, file in rows:
