@@ -4,6 +4,8 @@
     python -m benchmarks.gpu --counts [--cases CASE ...] [--json OUT]
 
 The models have published shapes and random weights. A case's name may end in another shape, as in `8b-1x512`.
+It may then end in `-4bit`, `-8bit` or `-16bit`. Hydra then runs as a job would on a small card: with frozen weights in
+so many bits, recomputed activations, and a loss in chunks. Compare `8b-1x1024-4bit` with `8b-1x1024-16bit`.
 
     135m     SmolLM2, 8 rows of 512 tokens      rank 16 on all linear layers
     1.5b     Qwen2.5, 4 rows of 1,024 tokens    the same
@@ -13,7 +15,7 @@ The models have published shapes and random weights. A case's name may end in an
 `hydra` is Hydra's executor with frozen weights in bfloat16. Its time includes copying the batches and the LoRA weights
 from the host, and the gradient back. `peft` has bfloat16 weights and autocast, and keeps everything on the device.
 `compiled` is the same under `torch.compile`, which is applied to each layer and to the loss, so that the layers share
-their code. `--whole-graph` compiles the model and its loss at once, which takes far longer. No contender recomputes
+their code. `--whole-graph` compiles the model and its loss at once, which takes far longer. Neither recomputes
 layers. With an OpenCL device, torch uses the first CUDA device.
 
 `seconds` is the wall time of a step of four micro-batches with accumulated gradients, divided by four, after two
@@ -24,7 +26,8 @@ Contenders get ready in parallel, and each is timed while the others are suspend
 machine, and so does the tuning that `torch.compile` does then; `--processes 1` avoids both.
 
 `--counts` needs no GPU. It reports the `launches` of one micro-batch, the `traffic_bytes` that they read and write in
-the device's memory, and the `arena_bytes` of their intermediate results.
+the device's memory, the `arena_bytes` of their intermediate results, and the `device_bytes` of those with the weights
+and the gradient.
 """
 
 import argparse
@@ -53,12 +56,16 @@ def count(case: Case) -> list[result.Row]:
 
     traced = gpu_cases.trace(case)
     plan = planner.plan(traced.graph, traced.encodings)
+    device_bytes = plan.working_bytes + sum(buffer.nbytes for buffer in plan.placement.frozen)
     sizes = f"{plan.traffic_bytes / 1e9:.1f} GB of traffic, an arena of {plan.arena_bytes / 1e9:.1f} GB"
-    print(f"{case.name} hydra: {len(plan.launches):,} launches, {sizes}", flush=True)
+    print(
+        f"{case.name} hydra: {len(plan.launches):,} launches, {sizes}, {device_bytes / 1e9:.2f} GB in all", flush=True
+    )
     return [
         result.row(case.name, "hydra", "launches", "", [len(plan.launches)]),
         result.row(case.name, "hydra", "traffic_bytes", "B", [plan.traffic_bytes]),
         result.row(case.name, "hydra", "arena_bytes", "B", [plan.arena_bytes]),
+        result.row(case.name, "hydra", "device_bytes", "B", [device_bytes]),
     ]
 
 

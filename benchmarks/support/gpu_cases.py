@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from hydra_node.compute.exact.constants import CODE_BLOCK
 from hydra_node.compute.exact.execution import GraphRun
 from hydra_node.compute.exact.graph import Array, Graph, Shape
 from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, encode, stored_array
@@ -33,7 +34,10 @@ _NOISE_SHIFT = 1024  # elements between the starts of two weights, which keeps e
 
 @dataclass(frozen=True)
 class Case:
-    """A model's architecture and sizes, and the `rows` and `length` in tokens or frames of one micro-batch."""
+    """A model's architecture and sizes, and the `rows` and `length` in tokens or frames of one micro-batch.
+
+    Hydra stores its frozen weights in so many `bits`. If it `recomputes`, it runs as a job would on a small card.
+    """
 
     name: str
     model_type: str
@@ -46,6 +50,8 @@ class Case:
     key_value_heads: int = 0
     vocabulary: int = 0
     is_tied: bool = True
+    bits: int = 16
+    recomputes: bool = False
 
     @property
     def rough_bytes(self) -> int:
@@ -68,12 +74,13 @@ CASES = {
 
 
 def parse(name: str) -> Case:
-    """Return the case with a name such as "8b", or "8b-1x512" for another shape. Raises ValueError."""
-    found = re.fullmatch(r"([^-]+)(?:-([1-9]\d*)x([1-9]\d*))?", name)
+    """Return the case with a name such as "8b", "8b-1x512" or "8b-1x512-4bit". Raises ValueError."""
+    found = re.fullmatch(r"([^-]+)(?:-([1-9]\d*)x([1-9]\d*))?(?:-(16|8|4)bit)?", name)
     if not found or found[1] not in CASES:
-        raise ValueError(f"there is no case {name}; choose {', '.join(CASES)}, or a shape such as 8b-1x512")
+        raise ValueError(f"there is no case {name}; choose {', '.join(CASES)}, or a variant such as 8b-1x512-4bit")
     case = CASES[found[1]]
-    return replace(case, name=name, rows=int(found[2] or case.rows), length=int(found[3] or case.length))
+    case = replace(case, name=name, rows=int(found[2] or case.rows), length=int(found[3] or case.length))
+    return replace(case, bits=int(found[4]), recomputes=True) if found[4] else case
 
 
 def random_model(case: Case, device: str) -> Any:
@@ -180,13 +187,23 @@ def losses(model: Any, batch: Mapping[str, Tensor]) -> Tensor:
     return score(forward(model, batch), batch)
 
 
+def _chunked_losses(model: Any, batch: Mapping[str, Tensor]) -> Tensor:
+    """Compute `losses` as a job does, with the logits of a few tokens at a time."""
+    from torch.nn import functional
+
+    from hydra_node.models.huggingface.tasks.language_modeling import next_token_loss
+
+    targets = functional.pad(batch["ids"][:, 1:], (0, 1), value=-100)
+    return next_token_loss(model.get_base_model(), batch["ids"], targets)["loss"] / targets.shape[1]
+
+
 class TracedCase(NamedTuple):
     """A case's gradient as a graph, before any weight exists.
 
     Attributes:
         graph: The gradient of one micro-batch.
         known: The frozen inputs that are not random: constants and buffers.
-        encodings: How each frozen input is stored. Matrices are in bfloat16.
+        encodings: How each frozen input is stored.
         trained: The shape of each LoRA weight, by its name in the model.
     """
 
@@ -199,10 +216,13 @@ class TracedCase(NamedTuple):
 def trace(case: Case) -> TracedCase:
     """Trace the gradient of a case, without memory for its frozen weights."""
     from hydra_node.compute.exact import tracing
+    from hydra_node.compute.exact.recomputation import with_recomputation
     from hydra_node.compute.exact.symbolic import to_array
+    from hydra_node.models.memory_plan import rounded_encodings
 
     model = hollow_model(case)
-    traced = tracing.trace_gradient(model, losses, micro_batches(case)[0])
+    loss = _chunked_losses if case.recomputes and case.model_type != SPEECH else losses
+    traced = tracing.trace_gradient(model, loss, micro_batches(case)[0])
     known = traced.constants | {f"state/{name}": to_array(buffer) for name, buffer in model.named_buffers()}
     encodings = dict.fromkeys(known, Encoding.FLOAT32)
     trained = {}
@@ -212,7 +232,9 @@ def trace(case: Case) -> TracedCase:
         else:
             encodings[f"state/{name}"] = Encoding.BFLOAT16 if parameter.dim() > 1 else Encoding.FLOAT32
     read = {name: encoding for name, encoding in encodings.items() if name in traced.graph.inputs}
-    return TracedCase(traced.graph, known, read, trained)
+    matrices = {name: traced.graph.inputs[name].shape for name in read if read[name] is Encoding.BFLOAT16}
+    read |= rounded_encodings([traced.graph], matrices, case.bits)
+    return TracedCase(with_recomputation(traced.graph) if case.recomputes else traced.graph, known, read, trained)
 
 
 class ExactProblem(NamedTuple):
@@ -265,14 +287,23 @@ def exact_problem(case: Case, *, overlap: bool = True) -> ExactProblem:
 def _frozen_inputs(traced: TracedCase, noise: Array, overlap: bool) -> dict[str, Frozen]:
     shapes = {name: traced.graph.inputs[name].shape for name in traced.encodings}
     length = max(map(math.prod, shapes.values())) + _NOISE_SHIFT * len(shapes)
-    codes = np.resize(stored_array(encode(noise, Encoding.BFLOAT16)), length)
+    period = noise[: len(noise) // CODE_BLOCK * CODE_BLOCK]
+    streams = {
+        each: np.resize(
+            stored_array(encode(period if each.is_lossy else noise, each)).view(np.uint8), each.nbytes(length)
+        )
+        for each in set(traced.encodings.values()) - {Encoding.FLOAT32}
+    }
     frozen: dict[str, Frozen] = {}
     for place, (name, shape) in enumerate(shapes.items()):
+        encoding = traced.encodings[name]
         if name in traced.known:
             frozen[name] = traced.known[name]
-        elif traced.encodings[name] is Encoding.BFLOAT16:
-            window = codes[place * _NOISE_SHIFT :][: math.prod(shape)].reshape(shape)
-            frozen[name] = CompactWeight(Encoding.BFLOAT16, window if overlap else window.copy())
+        elif encoding in streams:
+            weight = CompactWeight.of_buffer(
+                encoding, streams[encoding].data, shape, encoding.nbytes(place * _NOISE_SHIFT)
+            )
+            frozen[name] = weight if overlap else replace(weight, codes=weight.codes.copy())
         elif _is_scale(name):
             frozen[name] = np.ones(shape, np.float32)
         else:

@@ -13,11 +13,12 @@ from benchmarks import gpu
 from benchmarks.support import gpu_cases, gpu_trials
 from benchmarks.support.gpu_trials import Trial
 from hydra_node.compute.exact import backends, tracing
-from hydra_node.compute.exact.weights import widen
+from hydra_node.compute.exact.weights import Encoding, encodings_of, widen
 
 SIZES = {"rows": 2, "length": 12, "hidden": 32, "intermediate": 48, "layers": 2, "heads": 2}
 LANGUAGE = replace(gpu_cases.CASES["1.5b"], name="tiny", key_value_heads=1, vocabulary=50, **SIZES)
 SPEECH = replace(gpu_cases.CASES["speech"], name="tiny-speech", **SIZES)
+ROUNDED = replace(LANGUAGE, name="tiny-4bit", bits=4, recomputes=True)
 
 
 def test_a_name_selects_a_model_and_a_shape() -> None:
@@ -25,7 +26,8 @@ def test_a_name_selects_a_model_and_a_shape() -> None:
     assert shapes == {"135m": (8, 512), "1.5b": (4, 1024), "8b": (2, 1024), "speech": (8, 250)}
     assert gpu_cases.parse("8b") == gpu_cases.CASES["8b"]
     assert gpu_cases.parse("1.5b-3x70") == replace(gpu_cases.CASES["1.5b"], name="1.5b-3x70", rows=3, length=70)
-    for name in ("7b", "8b-0x5", "8b-4", ""):
+    assert (gpu_cases.parse("8b-1x512-4bit").bits, gpu_cases.parse("8b-16bit").recomputes) == (4, True)
+    for name in ("7b", "8b-0x5", "8b-4", "8b-5bit", ""):
         with pytest.raises(ValueError, match="such as 8b-1x512"):
             gpu_cases.parse(name)
 
@@ -35,7 +37,7 @@ def test_a_model_is_traced_without_memory_for_its_frozen_weights() -> None:
     assert {each.untyped_storage().nbytes() for each in frozen if each.dim() > 1} == {4}
 
 
-@pytest.mark.parametrize("case", [LANGUAGE, SPEECH], ids=lambda case: case.name)
+@pytest.mark.parametrize("case", [LANGUAGE, SPEECH, ROUNDED], ids=lambda case: case.name)
 def test_hydra_computes_the_step_that_peft_does(case: gpu_cases.Case) -> None:
     problem = gpu_cases.exact_problem(case)
     backends.executor(problem.frozen).accumulate_in_order(problem.runs)
@@ -51,7 +53,10 @@ def test_hydra_computes_the_step_that_peft_does(case: gpu_cases.Case) -> None:
     assert all(each.any() for each in gradients)
     assert problem.totals["loss"] == pytest.approx(loss.item(), rel=1e-3)
     assert np.linalg.norm(problem.gradient - expected) < 0.02 * np.linalg.norm(expected)
-    assert tracing.trace_gradient(model, gpu_cases.losses, batches[0]).graph.to_bytes() == problem.graph.to_bytes()
+    if case.recomputes:
+        assert {Encoding.BLOCK4, Encoding.BLOCK8} <= set(encodings_of(problem.frozen).values())
+    else:
+        assert tracing.trace_gradient(model, gpu_cases.losses, batches[0]).graph.to_bytes() == problem.graph.to_bytes()
 
 
 def test_a_small_card_takes_one_trial_at_a_time() -> None:

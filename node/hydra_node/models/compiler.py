@@ -32,7 +32,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.models import buckets, builtin, estimates, phones
 from hydra_node.models.draft import Draft, explain_unsupported_model
 from hydra_node.models.gradient_check import GradientCheck, affordable_tokens, check_gradient
-from hydra_node.models.memory_plan import Budget, MemoryPlan, candidate_plans, first_fitting_plan
+from hydra_node.models.memory_plan import Budget, MemoryPlan, fastest_fitting_plan
 from hydra_node.models.options import Note, TrainingOptions
 from hydra_node.models.recipe import RECIPE_FILE, SmallModel, Task
 from hydra_node.system.allocator import keep_existing_objects
@@ -62,7 +62,7 @@ class TracedProgram(NamedTuple):
             InvalidRequestError: No way fits.
         """
         parameters = sum(tensor.size for tensor in self.trainable.values())
-        return first_fitting_plan(candidate_plans(self.graphs, self.frozen, lengths), parameters, budget)
+        return fastest_fitting_plan(self.graphs, self.frozen, parameters, budget, lengths)
 
     def write(
         self, folder: Path, plan: MemoryPlan, targets_per_sample: float = 1.0, lengths: Sequence[int] = ()
@@ -236,6 +236,9 @@ def compile_draft(
 
     budget = _budget(drafted, options, shapes, ceiling_bytes)
     plan = traced.fastest_plan(budget, drafted.lengths)
+    if plan.bits < 16:
+        reason = "" if options.weight_bits else ", the most that fit the trainers' memory"
+        note(f"the frozen weights are rounded to {plan.bits} bits{reason} (see --weight-bits)")
     has_frozen_weights = not all(each.requires_grad for each in drafted.module.parameters())
     if slowdowns := plan.slowdowns(has_frozen_weights=has_frozen_weights):
         limit = "see --memory" if budget.machine_bytes < ceiling_bytes else "the most that this network allows"
@@ -287,7 +290,9 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
 def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], ceiling_bytes: float) -> Budget:
     samples = drafted.schedule["global_batch"] + max(bucket.rows for bucket in shapes)
     batch_bytes = profiler.batch_bytes(samples, sample_bytes(drafted.feeds, shapes[-1].length))
-    return Budget(options.memory * 1e9, batch_bytes, ceiling_bytes, drafted.aimed_bytes)
+    return Budget(
+        options.memory * 1e9, batch_bytes, ceiling_bytes, drafted.aimed_bytes, weight_bits=options.weight_bits
+    )
 
 
 def _check_tab(program: Program, note: Note) -> None:

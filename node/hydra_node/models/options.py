@@ -9,12 +9,14 @@ from msgspec import Meta
 from hydra_node.datasets.columns import Column, LabelKind, with_role
 from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.models.recipe import MAX_LORA_RANK, Task
 from hydra_node.system.options import COMMON, Options
 
 DEFAULT_MEMORY = 8.0  # GB, as in most laptops
 DEFAULT_TRAINERS = 2
+WEIGHT_BITS = (16, 8, 4)
+"""The choices for storing frozen weights. 16 changes none of them, so a model that needs 32 bits keeps those."""
 OVERRIDABLE = ("optimizer", "codec", "shares", "max_grad_norm", "clip", "min_link_speed", "seats")
 """The fields of a job's spec that have no option of their own, and that a sponsor may therefore set directly."""
 ANOTHER_MODEL = "choose another --model; docs/reference/models.md lists the architectures that work"
@@ -58,6 +60,8 @@ class TrainingOptions(Options):
     """Memory of the smallest machine that should fit the job, in GB. For a job on graphics cards, the default is 16."""
     card: Annotated[float | None, Meta(ge=0, le=1024), COMMON] = None
     """Plan for graphics cards with this many GB; 0 plans for CPUs. Default: the members' cards, or else CPUs."""
+    weight_bits: int | None = None
+    """Bits for each frozen weight: 8 or 4, or 16 to keep them as published. Default: the most that fit."""
     image_size: Annotated[int | None, Meta(ge=8, le=4096)] = None
     """Side of an image, in pixels."""
     validation_split: Annotated[float | None, Meta(ge=0, le=0.9)] = None
@@ -72,6 +76,8 @@ class TrainingOptions(Options):
     def _validate(self) -> None:
         if self.lora is not None:
             self.reject_changed("--lora", "head_only", "quick")
+        if self.weight_bits not in (None, *WEIGHT_BITS):
+            raise InvalidOptionError(f"--weight-bits is {self.weight_bits}", expected="16, 8 or 4")
         if self.steps:
             self.reject_changed("--steps", "epochs")
 

@@ -16,6 +16,7 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import load_program
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.exact.weights import Encoding
+from hydra_node.errors import InvalidOptionError
 from hydra_node.models import compiler
 from hydra_node.models.draft import token_loss
 from hydra_node.models.huggingface import base_model
@@ -23,8 +24,9 @@ from hydra_node.models.huggingface.tasks import language_modeling
 from hydra_node.models.huggingface.tasks.language_modeling import language_loss
 from hydra_node.models.huggingface.tasks.text import PADDING, token_label_feed
 from hydra_node.models.memory_plan import JOB_SHARE, Budget, candidate_plans
-from hydra_node.models.options import InvalidRequestError
+from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from hydra_node.models.recipe import Task, TransformersRecipe
+from hydra_node.system.memory import CARD_SHARE
 from tests.support.training.digits import digits_spec
 
 VOCABULARY = 8000
@@ -61,7 +63,7 @@ def test_smaller_machines_get_slower_plans_with_the_same_gradient(tmp_path):
     machine_bytes = 1e9
     with pytest.raises(InvalidRequestError, match="pass --memory 1"):
         while True:
-            plan = traced().fastest_plan(Budget(machine_bytes))
+            plan = traced().fastest_plan(Budget(machine_bytes, weight_bits=16))
             program = written(tmp_path / str(len(plans)), plan)
             needed = profiler.state_bytes(program.spec, profiler.TRAINER_VECTORS) + profiler.executor_bytes(
                 [graph for pair in program.graphs.values() for graph in pair], plan.encodings, plan.cache_weights
@@ -100,6 +102,54 @@ def test_a_refusal_advises_no_memory_above_the_networks_ceiling():
     hopeless = refusal(Budget(1e9, batch_bytes, ceiling_bytes=1e9))
     assert "pass --memory" not in hopeless
     assert "validators may have only 1 GB" in hopeless
+
+
+def smallest_plan(bits):
+    *_, plan = candidate_plans(traced().graphs, traced().frozen, bits=bits)
+    return plan
+
+
+def machine_for(plan):
+    parameters = sum(tensor.size for tensor in traced().trainable.values())
+    return (profiler.vector_bytes(parameters) + plan.nbytes + 1) / JOB_SHARE
+
+
+def test_a_job_gets_the_most_bits_that_fit_its_machine():
+    machines = {bits: machine_for(smallest_plan(bits)) for bits in (16, 8, 4)}
+    assert [traced().fastest_plan(Budget(size)).bits for size in machines.values()] == [16, 8, 4]
+    assert [traced().fastest_plan(Budget(machines[bits] - 100)).bits for bits in (16, 8)] == [8, 4]
+    assert traced().fastest_plan(Budget(aimed_bytes=1)).bits == 16
+    assert "even with frozen weights in 4 bits" in refusal(Budget(machines[4] - 100))
+    assert "remove --weight-bits" in refusal(Budget(machines[4], weight_bits=8))
+
+
+def test_a_job_gets_the_most_bits_that_fit_its_card():
+    plans = [traced().fastest_plan(Budget(device_bytes=1e9))]
+    with pytest.raises(InvalidRequestError, match=r"does not fit a card .* in 4 bits"):
+        while True:
+            plans.append(traced().fastest_plan(Budget(device_bytes=(plans[-1].device_bytes - 1) / CARD_SHARE)))
+            assert plans[-1].device_bytes < plans[-2].device_bytes
+    assert [bits for bits, _ in itertools.groupby(plan.bits for plan in plans)] == [16, 8, 4]
+    assert not plans[0].recomputed and plans[-1].recomputed
+
+
+def test_a_program_in_4_bits_keeps_its_embeddings_in_8_and_has_nearly_the_same_loss(tmp_path):
+    plans = {bits: traced().fastest_plan(Budget(weight_bits=bits)) for bits in (16, 4)}
+    layers = {name.split(".")[-2] for name, each in plans[4].encodings.items() if each is Encoding.BLOCK8}
+    assert layers == {"embed_tokens", "lm_head"}
+    exact, rounded = (written(tmp_path / str(bits), plan) for bits, plan in plans.items())
+    assert rounded.spec.frozen_bytes < 0.4 * exact.spec.frozen_bytes
+    samples = random_samples(exact, 2, np.random.default_rng(0))
+    expected, found = (FlatModel.of(program).gradient(samples) for program in (exact, rounded))
+    assert found.loss != expected.loss and found.loss == pytest.approx(expected.loss, rel=0.01)
+
+
+def test_bits_that_cannot_apply_are_refused():
+    with pytest.raises(InvalidOptionError, match="16, 8 or 4"):
+        TrainingOptions(weight_bits=5)
+    unfrozen = traced()._replace(frozen={})
+    with pytest.raises(InvalidRequestError, match="--weight-bits has no effect"):
+        unfrozen.fastest_plan(Budget(weight_bits=8))
 
 
 def test_jobs_on_one_base_model_store_the_same_weights(tmp_path, monkeypatch):

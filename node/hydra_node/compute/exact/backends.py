@@ -55,3 +55,14 @@ def memory_bytes(graphs: Iterable[Graph], encodings: Mapping[str, Encoding], *, 
     arena = max((plan.arena_bytes for plan in plans), default=0)
     code = sum(plan.code.nbytes for plan in plans)
     return arena + code + sum(weight.nbytes for weight in derived)
+
+
+def gpu_working_bytes(graph: Graph, encodings: Mapping[str, Encoding]) -> int:
+    """Return the least memory that a GPU needs to run a graph, apart from the frozen inputs. No GPU is needed.
+
+    Raises:
+        DeviceError: The graph cannot run on a GPU.
+    """
+    from hydra_node.compute.exact.gpu import planner
+
+    return planner.plan(graph, encodings).working_bytes

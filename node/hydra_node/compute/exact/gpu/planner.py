@@ -26,7 +26,7 @@ from hydra_node.compute.exact.gpu import launches as ir
 from hydra_node.compute.exact.gpu.access import Access
 from hydra_node.compute.exact.gpu.drafts import Demand, FusionDraft
 from hydra_node.compute.exact.gpu.launches import Buffer, BufferOrigin, Launch
-from hydra_node.compute.exact.gpu.placement import Placement, place
+from hydra_node.compute.exact.gpu.placement import Placement, aligned, place
 from hydra_node.compute.exact.graph import ELEMENTWISE, Graph, Node, Operator, View, contiguous_strides
 from hydra_node.compute.exact.weights import Encoding
 
@@ -61,6 +61,11 @@ class GpuPlan:
     def arena_bytes(self) -> int:
         """The memory that one run needs, apart from the frozen inputs."""
         return self.placement.nbytes
+
+    @property
+    def working_bytes(self) -> int:
+        """The memory that an executor needs apart from the frozen inputs: one arena, and the totals of the outputs."""
+        return self.arena_bytes + sum(aligned(buffer.nbytes) for buffer in self.placement.outputs)
 
     @property
     def traffic_bytes(self) -> int:
