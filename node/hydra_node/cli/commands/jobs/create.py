@@ -12,9 +12,10 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.jobs.request import JobRequest
 
 _DATA = ("data", "test", "group_by", "label", "text", "tier", "drop", "scale", "personal_data")
-_TRAINING = ("model", "epochs", "steps", "batch", "lora", "quick", "card", "seed", "early_stopping", "details")
+_TRAINING = ("model", "epochs", "steps", "batch", "lora", "quick", "seed", "early_stopping", "details")
+_MACHINES = ("card", "weight_bits")
 _TERMS = ("title", "reward", "min_trainers", "min_stake", "duration")
-_FLAGS = (*_DATA, *_TRAINING, *_TERMS)
+_FLAGS = (*_DATA, *_TRAINING, *_MACHINES, *_TERMS)
 """The fields of a request that many jobs set. Any other is only a key of the job file."""
 
 
