@@ -107,7 +107,7 @@ def fastest_fitting_plan(
         InvalidRequestError: No plan fits, or the budget asks for fewer bits and the model has no weight to round.
     """
     search = _Search(graphs, frozen, lengths)
-    choices = [budget.weight_bits] if budget.weight_bits else WEIGHT_BITS
+    choices = [budget.weight_bits] if budget.weight_bits else list(WEIGHT_BITS)
     can_round = any(encoding.is_lossy for encoding in search.encodings(min(WEIGHT_BITS)).values())
     if not can_round:
         if choices[0] != max(WEIGHT_BITS):

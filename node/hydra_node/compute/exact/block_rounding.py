@@ -33,6 +33,10 @@ _PEAK_LEVELS = np.array([0.88 * _TOP, 0.97 * _TOP, 1.06 * _TOP, 1.15 * _TOP, 0.9
 """The levels on which the scales that are tried would put a block's peak. More would lower the error by only 1%."""
 
 
+def _compiled[Function: Callable[..., Any]](function: Function) -> Function:
+    return cast(Function, numba.njit(cache=True, nogil=True, error_model="numpy")(function))
+
+
 def _inlined[Function: Callable[..., Any]](function: Function) -> Function:
     return cast(Function, numba.njit(error_model="numpy", forceinline=True)(function))
 
@@ -112,7 +116,7 @@ def _choose_codes(tile: Array, scales: Array, codes: Array, has_4_bits: bool) ->
                 codes[row, block] = np.int32(np.rint(tile[row, block] * gains[block]) + _F(ZERO_OF_8_BITS))
 
 
-@numba.njit(cache=True, nogil=True, error_model="numpy")
+@_compiled
 def _round(values: Array, blocks: Array, has_4_bits: bool) -> None:
     tile, scales = np.zeros((CODE_BLOCK, _TILE), _F), np.zeros(_TILE, _F)
     codes, bits = np.empty((blocks.shape[1] - SCALE_BYTES, _TILE), np.int32), scales.view(np.uint32)
