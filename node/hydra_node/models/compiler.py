@@ -290,8 +290,9 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
 def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], ceiling_bytes: float) -> Budget:
     samples = drafted.schedule["global_batch"] + max(bucket.rows for bucket in shapes)
     batch_bytes = profiler.batch_bytes(samples, sample_bytes(drafted.feeds, shapes[-1].length))
+    card_bytes = 1e9 * (options.card or math.inf)
     return Budget(
-        options.memory * 1e9, batch_bytes, ceiling_bytes, drafted.aimed_bytes, weight_bits=options.weight_bits
+        options.memory * 1e9, batch_bytes, ceiling_bytes, drafted.aimed_bytes, card_bytes, options.weight_bits
     )
 
 

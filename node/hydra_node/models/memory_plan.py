@@ -276,7 +276,7 @@ def _refusal(budget: Budget, smallest: MemoryPlan, fixed_bytes: int, *, could_ro
         return InvalidRequestError(
             f"the job does not fit a card with {budget.device_bytes / 1e9:g} GB: {even}it needs at least "
             f"{smallest.device_bytes / 1e9:.2f} GB, and may use {CARD_SHARE * budget.device_bytes / 1e9:.2f} GB of it",
-            remedy=f"plan it for cards with {math.ceil(smallest.device_bytes / CARD_SHARE / 1e9)} GB; or {shrink}",
+            remedy=f"pass --card {math.ceil(smallest.device_bytes / CARD_SHARE / 1e9)}, or {shrink}",
         )
     needed_gb = math.ceil(least_bytes / JOB_SHARE / 1e9)
     ceiling_gb = budget.ceiling_bytes / 1e9
