@@ -274,7 +274,7 @@ def _as_outcome(view: ChainView, assessment: Assessment) -> Outcome:
     """Convert a job's validation results to the format of test results, with known speakers' names for pseudonyms."""
     names = _names_by_pseudonym(view)
     slices = []
-    for part in (*assessment.voices[1:], *assessment.classes):
+    for part in (*assessment.voices[1:], *assessment.classes, *(assessment.pairs.groups if assessment.pairs else ())):
         _, _, value = part.name.partition("=")  # of "speaker=person-1a2b" or "class=positive"
         slices.append(msgspec.structs.replace(part, name=names.get(value, value)))
     return Outcome(

@@ -15,12 +15,12 @@ from hydra_node.compute.engine.model import FlatModel, Score, score_samples
 from hydra_node.compute.engine.state import checkpoint_buffers
 from hydra_node.compute.inputs import open_samples
 from hydra_node.compute.optim.optimizers import Vector
-from hydra_node.evaluation.curve import Criterion, CurvePoint, ValidationCurve, scored_samples
+from hydra_node.evaluation.curve import MIN_SCORED_PAIRS, Criterion, CurvePoint, ValidationCurve, scored_samples
 from hydra_node.evaluation.metrics import Metric, Prediction
 from hydra_node.evaluation.results import Validation
 from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.unixfs import cid_of
-from hydra_node.models.recipe import ModuleRecipe, NetworkRecipe, Recipe, TransformersRecipe
+from hydra_node.models.recipe import ModuleRecipe, NetworkRecipe, Recipe, Task, TransformersRecipe
 from hydra_node.models.saving import read_recipe
 
 
@@ -51,6 +51,8 @@ class CheckpointScorer:
         recipe = read_recipe(program)
         writes_text = isinstance(recipe, TransformersRecipe) and recipe.task.generates
         count = scored_samples(program.spec, writes_text=writes_text)
+        if _ranks_pairs(recipe):
+            count = max(count, MIN_SCORED_PAIRS)
         return cls(model, held_out.first(count), recipe, validation or Validation())
 
     def extend(self, curve: ValidationCurve, parameters: Vector, step: int) -> ValidationCurve:
@@ -81,7 +83,7 @@ class CheckpointScorer:
             scale, _ = self.recipe.output_scaling
             error = estimate(Metric.RMSE, [Prediction(abs(each.loss) * scale**2, 1) for each in scores])
             return {"loss": loss.value, "rmse": error.value, "low": error.low, "high": error.high}
-        if self._has_accuracy():
+        if self._has_accuracy() or _ranks_pairs(self.recipe):
             accuracy = estimate(Metric.ACCURACY, [Prediction(abs(each.correct), each.targets) for each in scores])
             return {"loss": loss.value, "accuracy": accuracy.value, "low": accuracy.low, "high": accuracy.high}
         return {"loss": loss.value, "low": loss.low, "high": loss.high}
@@ -97,3 +99,7 @@ class CheckpointScorer:
     def _criterion(self) -> Criterion:
         is_classifier = self._has_accuracy() and not isinstance(self.recipe, ModuleRecipe)
         return Criterion.ACCURACY if is_classifier else Criterion.LOSS
+
+
+def _ranks_pairs(recipe: Recipe) -> bool:
+    return isinstance(recipe, TransformersRecipe) and recipe.task is Task.PREFERENCE

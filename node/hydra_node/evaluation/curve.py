@@ -22,6 +22,8 @@ MIN_SCORED_LABELS, MIN_SCORED_TEXTS = 200, 24
 
 A text model needs fewer, because each token of a sample counts toward its loss. A job that has fewer samples uses all.
 """
+MIN_SCORED_PAIRS = 100
+"""That number for preference pairs. Each has one noisy verdict, but takes as long as two texts."""
 CURVE_SHARE = 0.06
 """The share of a run's computation that scoring its checkpoints may take, unless too few samples would be scored."""
 _SCORING_COST = 1 / 3  # of training on the same sample

@@ -53,7 +53,7 @@ class HeldOutRows:
         """
         rows, stage = self.validation.rows, f"testing {name}"
         if self.validation.positions:
-            samples = with_progress(self._samples(), len(rows), stage)
+            samples = with_progress(self.samples(), len(rows), stage)
             return predict_samples(folder, self.recipe, samples, generations=generations)
         recipe = decode_recipe((folder / RECIPE_FILE).read_bytes())  # a baseline may be another kind of model
         assert not isinstance(recipe, ModuleRecipe)
@@ -76,7 +76,8 @@ class HeldOutRows:
             return predict_samples(folder, self.recipe, ([sample] for sample in others))
         return predict(folder, self.recipe, others)
 
-    def _samples(self) -> Iterator[list[Row]]:
+    def samples(self) -> Iterator[list[Row]]:
+        """Yield the job's samples of each held-out row. `validation` must have their `positions`."""
         positions = self.validation.positions
         samples = iter(self.data.read([position for row in positions for position in row]))
         return (list(islice(samples, len(row))) for row in positions)

@@ -90,7 +90,7 @@ def predict_samples(
     with torch.no_grad():
         if isinstance(recipe, NetworkRecipe):
             return list(_run_network_on_samples(builtin.load_network(folder), recipe, (first for [first] in rows)))
-        with _open_runner(folder, recipe) as runner:
+        with open_runner(folder, recipe) as runner:
             stored = ([*map(runner.batch_of, samples)] for samples in _in_order(rows))
             if recipe.task.generates:
                 return runner.score_texts(stored, generations)
@@ -167,7 +167,7 @@ def _run_transformers(
         transcribe = kind.load(folder)
         with translate_library_errors("transcribe the rows"):
             return _score_speech(transcribe, clips_of(recipe, rows))
-    with _open_runner(folder, recipe) as runner:
+    with open_runner(folder, recipe) as runner:
         if recipe.task.generates:
             return runner.score_texts(([*runner.encode(row)] for row in rows), generations)
         name = labels[0].name
@@ -189,7 +189,8 @@ def _load_transformers(folder: Path, recipe: TransformersRecipe) -> Any:
 
 
 @contextmanager
-def _open_runner(folder: Path, recipe: TransformersRecipe) -> Iterator[_Runner]:
+def open_runner(folder: Path, recipe: TransformersRecipe) -> Iterator[ModelRunner]:
+    """Load a transformers model with the preprocessor of its task. Failures become UnsupportedModelError."""
     from hydra_node.compute.pretrained import translate_library_errors
     from hydra_node.models.huggingface import finetuning
 
@@ -197,7 +198,7 @@ def _open_runner(folder: Path, recipe: TransformersRecipe) -> Iterator[_Runner]:
     options = TrainingOptions()  # the export holds the job's limits
     preprocessor = finetuning.preprocessor_of(recipe.task)(model, folder, recipe.columns, options, _ignore)
     with translate_library_errors("run the model on the rows"):
-        yield _Runner(preprocessor, preprocessor.prepare())
+        yield ModelRunner(preprocessor, preprocessor.prepare())
 
 
 def clips_of(recipe: KnownRecipe, rows: Iterable[Row]) -> Iterator[tuple[Any, str]]:
@@ -217,7 +218,7 @@ def _score_speech(transcribe: recognizers.Transcriber, clips: Iterator[tuple[Any
 
 
 @dataclass(frozen=True)
-class _Runner:
+class ModelRunner:
     """Runs a transformers model without padding, so that a result depends on no other row."""
 
     preprocessor: Any

@@ -1,6 +1,7 @@
 """The results of evaluating a job's model, as plain data that records and pages can hold without importing SciPy."""
 
 from enum import StrEnum, auto
+from typing import Literal
 
 import msgspec
 
@@ -153,6 +154,43 @@ class Decoding(msgspec.Struct, frozen=True, kw_only=True):
     error_with_written: float | None = None
 
 
+LengthRule = Literal["longer", "shorter", ""]
+"""Which of two answers a model prefers whatever they say, or "" if it follows no such rule."""
+
+
+class WrittenLengths(msgspec.Struct, frozen=True):
+    """The mean tokens in a model's answers to some `prompts`, `before` and `after` training, and those `cut_off`."""
+
+    prompts: int
+    before: float
+    after: float
+    cut_off: int
+
+
+class PairReport(msgspec.Struct, frozen=True, kw_only=True):
+    """What else is known about a language model's accuracy on preference pairs.
+
+    Attributes:
+        longer: The accuracy of always choosing the longer answer.
+        likelier: The share of the pairs whose chosen answer has the higher log-probability per token.
+        likelier_before: That share for the model with which this one is compared, if there is one.
+        where_longer_won: The model's accuracy on the pairs whose chosen answer is the longer one, if there are any.
+        where_shorter_won: Its accuracy on those whose chosen answer is the shorter one.
+        follows_length: Which length the model clearly prefers, unless it is shown to judge by more than length.
+        groups: For a job's held-out pairs, the accuracy in each group of at least 10, the weakest first.
+        written: For a job, the lengths of the answers that the model writes.
+    """
+
+    longer: Estimate
+    likelier: Estimate
+    likelier_before: Estimate | None = None
+    where_longer_won: Estimate | None = None
+    where_shorter_won: Estimate | None = None
+    follows_length: LengthRule = ""
+    groups: list[Slice] = []
+    written: WrittenLengths | None = None
+
+
 class Assessment(msgspec.Struct, frozen=True, kw_only=True):
     """How a trained model compares with the baseline, on the rows that its job has held out.
 
@@ -172,6 +210,7 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
         decoding: For a speech model with an n-gram model, how that is used.
         written_digest: Identifies the written texts with which `decoding` was chosen.
         free_model: The published model that was scored as the untrained one, if it is not the job's own base model.
+        pairs: For preference pairs, how the model's ranking relates to the answers' lengths and to groups.
     """
 
     metric: Metric
@@ -189,6 +228,7 @@ class Assessment(msgspec.Struct, frozen=True, kw_only=True):
     decoding: Decoding | None = None
     written_digest: str = ""
     free_model: str = ""
+    pairs: PairReport | None = None
 
 
 class Confusion(msgspec.Struct, frozen=True):

@@ -2,6 +2,7 @@
 
 from hydra_node.evaluation.curve import PATIENCE, CurvePoint, ValidationCurve
 from hydra_node.evaluation.metrics import Estimate, Metric, Verdict
+from hydra_node.evaluation.pair_text import describe_pairs
 from hydra_node.evaluation.results import Assessment, Baseline, Decoding, Slice, WordScore
 from hydra_node.events import Validated
 from hydra_node.system.terminal import pluralize, preview_text
@@ -104,6 +105,8 @@ def describe_assessment(assessment: Assessment) -> list[str]:
     lines.append(f"{reference} on the same rows: {metric} {metric.format_value(change.reference.value)}")
     if assessment.voices:
         lines[1:] = _describe_voices(assessment.voices, voices)
+    if assessment.pairs:
+        lines += describe_pairs(assessment.pairs)
     if assessment.free_model:
         lines.append(f"the untrained model is {assessment.free_model}, as it is published")
     if assessment.decoding and not assessment.exports_baseline:

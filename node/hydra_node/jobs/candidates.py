@@ -36,6 +36,7 @@ from hydra_node.models.recipe import (
     RECIPE_FILE,
     ModuleRecipe,
     Recipe,
+    Task,
     TransformersRecipe,
     decode_recipe,
 )
@@ -296,6 +297,8 @@ class ExportCandidates:
         from hydra_node.evaluation.predictions import metric_of
 
         rows = HeldOutRows.open(self.ipfs, self.trained.spec, recipe, validation)
+        if isinstance(recipe, TransformersRecipe) and recipe.task is Task.PREFERENCE:
+            return self._assess_pairs(rows, recipe)
         decoding, trained = self._run_trained(rows, EXAMPLES)
         reference = list(validation.baseline_predictions)
         if self._has_no_rival:
@@ -310,6 +313,16 @@ class ExportCandidates:
             raise HydraError("no held-out row can be scored")
         digest, free_model = self._setting
         return msgspec.structs.replace(assessment, decoding=decoding, written_digest=digest, free_model=free_model)
+
+    def _assess_pairs(self, rows: HeldOutRows, recipe: TransformersRecipe) -> Assessment:
+        from hydra_node.evaluation.pairs import assess_pairs
+
+        folders = self.baseline_folder, self.trained_folder
+        samples = [sample for [sample] in rows.samples()]
+        assessment = assess_pairs(folders, recipe, samples, rows.validation, self._dataset_if_available[0])
+        if assessment is None:
+            raise HydraError("no held-out pair can be scored")
+        return assessment
 
     @property
     def _setting(self) -> tuple[str, str]:

@@ -276,7 +276,7 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
         overhead=overhead,
         max_buckets=affordable,
         min_saving=buckets.min_bucket_saving(drafted.module, lengths, share * drafted.schedule["steps"]),
-        max_rows=1 if drafted.reads_padding else options.micro_batch,
+        max_rows=1 if drafted.reads_padding else options.micro_batch or drafted.micro_batch,
         row_limit=row_limit,
     )
     comparable_tokens = affordable_tokens(drafted)

@@ -76,6 +76,7 @@ class Draft:
         lengths: The length of each sample in `dataset`. It is empty if the samples have no sequences.
         reads_padding: Whether the model's output depends on a sample's padding by design, as Whisper's does. Each
             sample is then a micro-batch of its own, so that other samples cannot change its padding and its loss.
+        micro_batch: The most samples with sequences in a micro-batch, unless the sponsor says otherwise.
         targets_per_sample: The mean number of labels or tokens over which a sample's loss is summed. Dividing by this
             constant gives all tokens the same weight, however a step is divided among trainers.
         files: Further files that an export needs, such as a config and a tokenizer, by name.
@@ -100,6 +101,7 @@ class Draft:
     recipe: Recipe
     lengths: Sequence[int] = ()
     reads_padding: bool = False
+    micro_batch: int | None = None
     targets_per_sample: float = 1.0
     files: Mapping[str, bytes] = field(default_factory=dict)
     split: Split | None = None

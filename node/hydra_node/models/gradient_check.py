@@ -28,7 +28,7 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.events import Notice, Topic
 from hydra_node.models.draft import Draft
 from hydra_node.models.options import ANOTHER_MODEL, InvalidRequestError
-from hydra_node.models.recipe import ModuleRecipe, Task, TransformersRecipe
+from hydra_node.models.recipe import ModuleRecipe, TransformersRecipe
 from hydra_node.system.allocator import release_freed_memory
 
 LARGE_DISTANCE = 0.1
@@ -122,7 +122,7 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
             distance = _median_distance(comparison, program, micro_batches, parts)
         if isinstance(drafted.recipe, ModuleRecipe):
             _look_for_rare_faults(comparison, drafted, program, train)
-        if isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.task is Task.CAUSAL_LM:
+        if isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.task.traits.model_kind == "CAUSAL_LM":
             _check_causal(comparison, program)
         comparison.check_graphs(graphs, parts, trainable, frozen)
         # Nothing is divided if each sample is a micro-batch of its own.

@@ -44,6 +44,7 @@ class Defaults:
         sample_grad_norm: The typical L2 norm of one sample's gradient, if known. It sets the limit for clipping.
         max_lr: The most to which a large batch raises `lr`, or 0 for no limit.
         max_batch: The size up to which the batch grows with the data. Only a plan for many trainers exceeds it.
+        max_epochs: The most passes that a small dataset gets.
         optimizer: The optimizer's name, and any settings that differ from its usual ones.
     """
 
@@ -56,6 +57,7 @@ class Defaults:
     sample_grad_norm: float = math.inf
     max_lr: float = 0.0
     max_batch: int = MAX_DEFAULT_BATCH
+    max_epochs: float = MAX_DEFAULT_EPOCHS
     optimizer: Mapping[str, Any] = field(default_factory=lambda: ADAMW)
 
 
@@ -78,6 +80,9 @@ def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Def
 
 
 def _generation_defaults(task: Task, options: TrainingOptions, width: int) -> Defaults:
+    if task is Task.PREFERENCE:
+        # A pair says far less than a response, so the rate is a fifth of a chat's, and more passes memorize the pairs.
+        return Defaults(1, 16, min(3e-4, 0.16 / width), 300, max_batch=64, max_epochs=3)
     if task is Task.CAUSAL_LM:
         return Defaults(1, 16, min(1e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width), 100)
     # Clips take so long that fewer steps would save one machine nothing, and larger batches learn less from each clip.
@@ -166,7 +171,7 @@ def schedule(
     train = samples - validation
     batch = options.batch or min(_default_batch(options, defaults), train)
     # Small datasets get more epochs, since a new output layer or adapter needs some dozens of steps.
-    default_epochs = max(defaults.epochs, min(MAX_DEFAULT_EPOCHS, MIN_STEPS * batch / train))
+    default_epochs = max(defaults.epochs, min(defaults.max_epochs, MIN_STEPS * batch / train))
     total = train * (options.epochs or default_epochs)
     if not options.batch and not options.steps:
         batch = max(batch, min(_critical_batch(total), train, defaults.max_batch))

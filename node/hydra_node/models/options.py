@@ -48,6 +48,8 @@ class TrainingOptions(Options):
     """Peak learning rate."""
     lora: Annotated[int | None, Meta(ge=0, le=MAX_LORA_RANK), COMMON] = None
     """Rank of the LoRA adapters; 0 trains all weights."""
+    beta: Annotated[float | None, Meta(ge=0.001, le=10)] = None
+    """For preference pairs, DPO's beta. A higher one keeps the model closer to its start. Default: 0.1."""
     head_only: bool = False
     """Freeze everything but the classification head."""
     quick: Annotated[bool, COMMON] = False
@@ -100,7 +102,8 @@ class TrainingOptions(Options):
         Raises:
             InvalidRequestError: The task generates text, but `given` names a label.
         """
-        if self.task and self.task.generates and (given.label or given.label_kind):
+        is_verdict = self.task is Task.PREFERENCE and not given.label_kind
+        if self.task and self.task.generates and (given.label or given.label_kind) and not is_verdict:
             raise InvalidRequestError(
                 f"--task {self.task} uses no label", remedy="name the columns with --prompt and --completion instead"
             )

@@ -69,6 +69,7 @@ class Task(StrEnum):
     """The tasks for which a transformers model can be trained. Each is a value of `--task`, and has `traits`."""
 
     CAUSAL_LM = "causal-lm", TaskTraits("language_modeling:LanguageModeling", None, "CAUSAL_LM", "text-generation")
+    PREFERENCE = "preference", TaskTraits("preference:PreferenceLearning", None, "CAUSAL_LM", "text-generation")
     TEXT_CLASSIFICATION = (
         "text-classification",
         TaskTraits("text_classification:TextClassification", "category", problem_type=_ONE_CLASS),

@@ -35,6 +35,7 @@ ROWS: dict[Task, list[dict]] = {
     Task.TEXT_CLASSIFICATION: [{"text": "good film", "rating": 5}, {"text": "bad", "rating": 1}],
     Task.REGRESSION: [{"text": "good film", "score": 900.5}, {"text": "bad", "score": 700}],
     Task.CAUSAL_LM: [{"prompt": "good film", "completion": "yes no"}, {"prompt": "very very bad", "completion": "bad"}],
+    Task.PREFERENCE: [{"prompt": text, "chosen": "good", "rejected": "bad"} for text in ("which film", "very bad")],
 }
 
 
@@ -63,7 +64,7 @@ def test_the_task_is_inferred_and_even_two_rows_get_a_validation_split(draft, ta
 def test_every_task_learns(ipfs, draft, tmp_path, monkeypatch, task):
     """A new task gets a model for its head, and rows for its kind of label."""
     model = {"CAUSAL_LM": "gpt2", "IMAGE_CLASSIFICATION": "vit"}.get(task.traits.model_kind, "bert")
-    rows = {each.traits.label_kind: ROWS[each] for each in ROWS}
+    rows = {each.traits.label_kind: ROWS[each] for each in ROWS if each is task or each is not Task.PREFERENCE}
     if model == "vit":
         write_files(tmp_path, {"red.png": picture("red"), "blue.png": picture("blue")})
         rows["category"] = [{"image": f"{color}.png", "label": color} for color in ("red", "blue")]

@@ -20,6 +20,7 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
+from hydra_node.datasets.preferences import has_pairs
 from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.blocks import Blocks
@@ -28,6 +29,7 @@ from hydra_node.models.draft import Draft, explain_unsupported_model
 from hydra_node.models.estimates import ESTIMATE_OPERATIONS, SampleCounts
 from hydra_node.models.huggingface import base_model, classification_head, processor_files, tasks
 from hydra_node.models.huggingface.samples import store_rows
+from hydra_node.models.huggingface.tasks.preference import with_adapters
 from hydra_node.models.huggingface.tasks.preprocessor import Preprocessor
 from hydra_node.models.huggingface.tasks.text import load_tokenizer
 from hydra_node.models.huggingface.tasks.whisper import compare_sizes
@@ -87,6 +89,8 @@ def draft(
     if task is Task.TRANSCRIPTION:
         # Each clip is a micro-batch that outlasts a round trip, so browsers need no larger batch and no lower rank.
         options = replace(options, browsers=False)
+    if task is Task.PREFERENCE:
+        options = with_adapters(options, has_weights=is_estimate or not base_model.is_untrained(folder))
 
     # Load the model for the task, and decide which weights to train.
     names = _output_names(task, data.columns)
@@ -201,6 +205,8 @@ def infer_task(columns: Sequence[Column]) -> Task:
         return Task.IMAGE_CLASSIFICATION
     if any(column.kind == "audio" for column in with_role(columns, "input")):
         return Task.TRANSCRIPTION
+    if has_pairs(columns):
+        return Task.PREFERENCE
     if any(column.kind == "number" for column in with_role(columns, "label")):
         return Task.REGRESSION
     return Task.TEXT_CLASSIFICATION if with_role(columns, "label") else Task.CAUSAL_LM
@@ -213,6 +219,8 @@ def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> 
     if task is not Task.TRANSCRIPTION:
         options.reject_changed(f"the task {task}", "target_language", "quick")
     options.reject_changed("a Whisper model", "quick")
+    if task is not Task.PREFERENCE:
+        options.reject_changed(f"the task {task}", "beta")
     if options.head_only and task.generates:
         raise InvalidRequestError("a model that generates text has no separate head", remedy="omit --head-only")
     if from_scratch and (options.lora or options.head_only):

@@ -86,6 +86,7 @@ class StoredSamples:
             recipe=recipe,
             lengths=self.lengths,
             reads_padding=preprocessor.READS_PADDING,
+            micro_batch=preprocessor.DEFAULT_MICRO_BATCH,
             targets_per_sample=round(preprocessor.targets / len(self.stored), 2) or 1.0,
             split=self.split,
             sample_rows=self.rows,

@@ -168,12 +168,11 @@ def _has_answers(batch: RowBatch, layout: Layout) -> bool:
     if any(isinstance(cell, dict) or (isinstance(cell, list) and dict in map(type, cell)) for cell in cells):
         return True
     texts = {values.to_name(cell) for cell in cells if isinstance(cell, str | int | float)} - values.MISSING
-    if row_flags.are_verdicts(texts):
-        return False
+    if layout.context and not layout.sides:  # the answers may well be bare numbers, or yes and no
+        return not {text.lower() for text in texts} <= {"0", "1", "true", "false"}
     if layout.sides and not layout.context:  # two texts beside a label are more often a pair to classify
         return any(text.startswith(("[{", "Human:")) for text in texts)
-    may_be_numbers = bool(layout.context) and not layout.sides  # as the answers to sums are
-    return may_be_numbers or not all(map(values.is_number_or_date, texts))
+    return not (row_flags.are_verdicts(texts) or all(map(values.is_number_or_date, texts)))
 
 
 def _winner(votes: tuple[Vote, ...], layout: Layout) -> Vote:

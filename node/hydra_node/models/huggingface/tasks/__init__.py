@@ -4,8 +4,9 @@ Each task is a subclass of `preprocessor.Preprocessor`, which a member of `recip
 `text_classification`, the simplest one.
 
 - `text_classification` and `language_modeling` share the tokenizer in `text`. `chat` tokenizes conversations.
+- `preference` teaches a language model which of two answers is better. `pair_packing` reads their prompt only once.
 - `image_classification` classifies photos.
 - `transcription` trains `whisper` on the spectrograms of clips.
 
-Both tasks that write text use `target_slots` to compute logits only for the tokens that count toward the loss.
+The tasks that write text use `target_slots` to compute logits only for the tokens that count toward the loss.
 """

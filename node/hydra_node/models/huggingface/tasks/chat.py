@@ -106,12 +106,12 @@ class Conversation:
     def _response_start(self, turn: int, ids: list[int]) -> int:
         """Return where a response begins among the `ids` of the conversation that it ends."""
         prompt = self.first(turn).ids(add_generation_prompt=True)
-        shared = _common_length(prompt, ids)
+        shared = common_length(prompt, ids)
         if shared >= len(prompt) - 1:  # the prompt's last token may have merged with the response's first
             return shared
         # The template rewrites the prompt once it is answered, so find its end in what precedes any answer.
         other = replace(self, messages=[*self.messages[:turn], ChatMessage(role="assistant", content=PROBE)])
-        latest = _common_length(other.ids(), ids)
+        latest = common_length(other.ids(), ids)
         starts = (start for start in range(latest, shared, -1) if ids[start - 2 : start] == prompt[-2:])
         return next(starts, latest)
 
@@ -131,7 +131,8 @@ def response_indices(messages: Sequence[ChatMessage], start: int = 0) -> list[in
     return [index for index in range(max(1, start), len(messages)) if messages[index]["role"] == "assistant"]
 
 
-def _common_length(left: list[int], right: list[int]) -> int:
+def common_length(left: list[int], right: list[int]) -> int:
+    """Return the number of tokens with which two sequences both begin."""
     differences = (index for index, (one, other) in enumerate(zip(left, right, strict=False)) if one != other)
     return next(differences, min(len(left), len(right)))
 

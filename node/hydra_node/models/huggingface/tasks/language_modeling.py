@@ -62,14 +62,37 @@ def next_token_loss(model: Any, tokens: Tensor, targets: Tensor, slots: int | No
         targets: The token that follows each of them, or IGNORE_INDEX (B, length).
         slots: The most targets that a text has, for which alone logits are computed. None for all tokens.
     """
-    vocabulary = len(model.get_output_embeddings().weight)
-    chunk_tokens = CHUNK_TOKENS
-    has_prompts = slots is not None and slots <= MAX_TARGET_SHARE * tokens.shape[1]
-    positions, wanted = _find_targets(targets, slots) if slots and has_prompts else (None, targets)
-    if wanted.numel() * vocabulary <= MAX_WHOLE_LOGITS:
-        chunk_tokens = wanted.numel()
-    if not has_prompts and wanted.numel() <= chunk_tokens:
+    positions, wanted = select_targets(targets, slots)
+    if positions is None and _chunk_tokens(model, wanted.numel()) == wanted.numel():
         return token_loss(model(input_ids=tokens, use_cache=False).logits, targets)
+    scores = score_positions(model, {"input_ids": tokens}, positions, wanted)
+    return {name: each.sum(dim=1) for name, each in scores.items()}
+
+
+def select_targets(targets: Tensor, slots: int | None) -> tuple[Tensor | None, Tensor]:
+    """Return the flat positions (B * slots,) for which logits are needed, and their targets (B, slots).
+
+    If that would be nearly all positions, or `slots` is None, the result is None and all `targets` (B, length).
+    """
+    if slots and slots <= MAX_TARGET_SHARE * targets.shape[1]:
+        return _find_targets(targets, slots)
+    return None, targets
+
+
+def score_positions(model: Any, inputs: Batch, positions: Tensor | None, wanted: Tensor) -> dict[str, Tensor]:
+    """Run a causal language model, and return the `token_loss` of each single one of the `wanted` tokens.
+
+    Args:
+        model: A transformers model, possibly with adapters.
+        inputs: Its keyword arguments, such as `input_ids`.
+        positions: The flat position among the inputs at which each token is predicted. None for all in turn.
+        wanted: Token IDs or IGNORE_INDEX. Each result has the same shape.
+    """
+    chunk_tokens = _chunk_tokens(model, wanted.numel())
+
+    def select(values: Tensor) -> Tensor:
+        flat = values.flatten(0, 1)
+        return flat if positions is None else flat.index_select(0, positions)
 
     # Architectures scale or cap their logits in their own ways. So the model itself is called for each chunk, with a
     # decoder that runs only once and then hands out its result piece by piece.
@@ -84,20 +107,26 @@ def next_token_loss(model: Any, tokens: Tensor, targets: Tensor, slots: int | No
             if not hasattr(whole, "last_hidden_state"):  # `get_decoder` found the output layer, or the model
                 return whole
             outputs.append(whole)
-            hidden = whole.last_hidden_state.flatten(0, 1)
-            chunks.extend(torch.split(hidden if positions is None else hidden.index_select(0, positions), chunk_tokens))
+            chunks.extend(torch.split(select(whole.last_hidden_state), chunk_tokens))
         output = copy.copy(outputs[0])
         output.last_hidden_state = chunks.pop(0).unsqueeze(0)
         return output
 
     scores = []
-    with _replacing_forward(decoder, next_chunk):
+    with replacing_forward(decoder, next_chunk):
         for chunk_targets in torch.split(wanted.reshape(-1, 1), chunk_tokens):
-            logits = model(input_ids=tokens, use_cache=False).logits
+            logits = model(**inputs, use_cache=False).logits
             if not outputs:  # this architecture calls no decoder as a whole
-                return token_loss(logits, targets)
+                scores = [token_loss(select(logits).unsqueeze(1), wanted.reshape(-1, 1))]
+                break
             scores.append(token_loss(logits.transpose(0, 1), chunk_targets))  # each token as a sample
-    return {name: torch.cat([each[name] for each in scores]).view_as(wanted).sum(dim=1) for name in scores[0]}
+    return {name: torch.cat([each[name] for each in scores]).view_as(wanted) for name in scores[0]}
+
+
+def _chunk_tokens(model: Any, tokens: int) -> int:
+    """Return for how many of so many `tokens` the logits are computed at once."""
+    is_small = tokens * len(model.get_output_embeddings().weight) <= MAX_WHOLE_LOGITS
+    return tokens if is_small else min(tokens, CHUNK_TOKENS)
 
 
 def _find_targets(targets: Tensor, slots: int) -> tuple[Tensor, Tensor]:
@@ -115,7 +144,8 @@ def _find_targets(targets: Tensor, slots: int) -> tuple[Tensor, Tensor]:
 
 
 @contextlib.contextmanager
-def _replacing_forward(module: nn.Module, forward: Callable[..., Any]) -> Iterator[None]:
+def replacing_forward(module: nn.Module, forward: Callable[..., Any]) -> Iterator[None]:
+    """Make a module call another `forward` function inside the block."""
     attributes = vars(module)
     previous = attributes.get("forward")  # usually the class's own method, which is no entry here
     attributes["forward"] = forward
@@ -152,7 +182,7 @@ class LanguageModeling(TextPreprocessor):
         This also sets the tokens at which the exported model stops generating, so that it writes only one response.
         """
         used = [column for column in self.columns if column.role != "unused"]
-        needs_template = any(column.kind == "messages" or column.role == "tools" for column in used)
+        needs_template = self._needs_template()
         self._is_plain_text = not (needs_template or with_role(used, "completion"))
         if self._is_plain_text:
             [self._text] = self._select(("text",))
@@ -186,9 +216,7 @@ class LanguageModeling(TextPreprocessor):
         elif self.processor.chat_template:
             yield from self._conversation(dialogue)
         else:
-            prompt, response = dialogue.as_texts()
-            prompt += "" if prompt[-1:].isspace() or response[:1].isspace() else "\n"
-            yield from self._masked(self._tokenize_document(prompt, response))
+            yield from self._masked(self._tokenize_line(dialogue))
 
     def special_targets(self) -> tuple[int, ...]:
         return tuple(sorted(token for token, _ in self._marker_targets.most_common(MAX_TRAINED_TOKENS)))
@@ -198,6 +226,11 @@ class LanguageModeling(TextPreprocessor):
 
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
         return language_loss(model, batch, self.slots)
+
+    def _needs_template(self) -> bool:
+        """Return whether a model without a chat template gets a plain one."""
+        used = [column for column in self.columns if column.role != "unused"]
+        return any(column.kind == "messages" or column.role == "tools" for column in used)
 
     def _stop_at_end_of_turn(self) -> None:
         """Make generation stop at the token that ends a response. In base models, that is often not the EOS token."""
@@ -231,6 +264,12 @@ class LanguageModeling(TextPreprocessor):
         if token not in stops:
             generation.eos_token_id = [*stops, token]
             self.note(f"the exported model also stops at {self.processor.decode([token])!r}, which ends a response")
+
+    def _tokenize_line(self, dialogue: Dialogue) -> MaskedTokens:
+        """Tokenize a prompt and its response for a model without a chat template."""
+        prompt, response = dialogue.as_texts()
+        prompt += "" if prompt[-1:].isspace() or response[:1].isspace() else "\n"
+        return self._tokenize_document(prompt, response)
 
     def _tokenize_document(self, prompt: str, response: str) -> MaskedTokens:
         """Tokenize a text without a template. It gets the BOS and EOS tokens that it does not spell out itself."""

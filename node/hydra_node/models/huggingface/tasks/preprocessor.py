@@ -48,6 +48,8 @@ class Preprocessor(ABC):
 
     READS_PADDING: ClassVar[bool] = False
     """Whether the model's output depends on a sample's padding by design, so that samples must be computed singly."""
+    DEFAULT_MICRO_BATCH: ClassVar[int | None] = None
+    """The most samples that a trainer computes at once, unless the sponsor says otherwise. None leaves it open."""
     ESTIMATED_ROWS: ClassVar[int] = 1000
     """How many rows a dry run encodes, which should take about half a second."""
 

@@ -83,6 +83,10 @@ class TextPreprocessor(Preprocessor):
         return self.processor(*texts, truncation=True, max_length=self._max_length)
 
     def _sample(self, ids: list[int], label: Any) -> Row:
+        self._check_vocabulary(ids)
+        return {"input": ids, "label": label}
+
+    def _check_vocabulary(self, ids: list[int]) -> None:
         largest = max(ids)
         if largest >= self._vocabulary:
             raise InvalidRequestError(
@@ -90,7 +94,6 @@ class TextPreprocessor(Preprocessor):
                 expected=f"0 to {self._vocabulary - 1}, for which the model has embeddings",
                 remedy="save the model again after model.resize_token_embeddings(len(tokenizer))",
             )
-        return {"input": ids, "label": label}
 
 
 def load_tokenizer(folder: Path) -> Any:
