@@ -1,4 +1,4 @@
-"""What endpoints do to requests; see docs/reference/endpoints.md.
+"""What endpoints do to requests; see docs/explanation/chain.md#faulty-endpoints.
 
 A fault is a function from an `Exchange` to a `Reply`. To add one to `make rehearsal`, list it in `HOSTED_FAULTS`.
 """
