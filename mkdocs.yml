@@ -43,6 +43,7 @@ validation:
   links: { anchors: warn }
 nav:
   - Home: index.md
+  - tutorials/quickstart.md
   - On this machine:
       - how-to/install.md
       - how-to/train-locally.md
@@ -54,22 +55,21 @@ nav:
       - how-to/organize.md
       - how-to/host.md
       - how-to/keep-data-safe.md
+      - how-to/join-and-leave.md
       - how-to/volunteer.md
       - how-to/sponsor-a-job.md
       - how-to/collect-data.md
       - how-to/contribute-data.md
       - how-to/review.md
-      - how-to/run-a-gateway.md
       - how-to/compute-on-a-phone.md
       - how-to/pytorch-loop.md
       - how-to/troubleshooting.md
-      - how-to/join-and-leave.md
   - On a public chain:
       - how-to/testnet.md
       - how-to/run-a-validator.md
+      - how-to/run-a-gateway.md
       - how-to/run-a-node.md
   - Tutorials:
-      - tutorials/quickstart.md
       - tutorials/fairer-model.md
       - tutorials/speech.md
   - Reference:
@@ -81,27 +81,28 @@ nav:
       - reference/limits.md
       - reference/models.md
       - reference/training.md
-      - reference/arithmetic.md
-      - protocol.md
-      - Contracts: reference/contracts.md
-      - Gas costs: reference/gas.md
       - Benchmarks: reference/benchmarks.md
-      - reference/tried.md
       - reference/glossary.md
-  - Explanation:
-      - explanation/architecture.md
+  - How it works:
       - explanation/planning.md
       - explanation/speech.md
       - explanation/training.md
       - explanation/exact.md
-      - explanation/gpus.md
+      - Data scoring: explanation/scoring.md
+      - Audits: explanation/audit.md
+      - protocol.md
+      - Threat model: explanation/threat-model.md
+  - For contributors:
+      - explanation/architecture.md
       - explanation/allreduce.md
       - explanation/batching.md
+      - explanation/gpus.md
+      - explanation/sandbox.md
+      - reference/arithmetic.md
       - explanation/p2p.md
       - explanation/storage.md
       - explanation/hosted-networks.md
-      - explanation/sandbox.md
       - explanation/chain.md
-      - Data scoring: explanation/scoring.md
-      - Audits: explanation/audit.md
-      - Threat model: explanation/threat-model.md
+      - Contracts: reference/contracts.md
+      - Gas costs: reference/gas.md
+      - reference/tried.md
