@@ -168,10 +168,10 @@ def checkpoint_spacing(spec: TrainingSpec, validation_samples: int, *, stops_ear
     """Return the number of training steps from one checkpoint to the next.
 
     A run scores each of its milestones. A short one skips some, so that scoring does not outweigh training, unless it
-    `stops_early` once validation no longer improves.
+    `stops_early` once validation no longer improves, and has enough steps for that.
     """
     intervals = MILESTONES
-    if validation_samples and not stops_early:
+    if validation_samples and not (stops_early and spec.steps > PATIENCE + 1):
         measured = min(validation_samples, MAX_SAMPLES)
         affordable = spec.steps * spec.global_batch // (_TRAINED_PER_MEASURED * measured)
         intervals = max(1, min(MILESTONES, affordable))

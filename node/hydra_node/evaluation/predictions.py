@@ -181,11 +181,11 @@ def _ignore(_decision: str) -> None:
 
 
 def _load_transformers(folder: Path, recipe: TransformersRecipe) -> Any:
-    from hydra_node.models.huggingface import base_model
+    from hydra_node.models.huggingface import base_model, mapped_weights
 
     # The folder may be a stranger's. This refuses what `--model` refuses, such as an adapter that imports a module.
     base_model.locate(str(folder), _ignore)
-    return base_model.load(folder, recipe.task, labels=(), seed=0, note=_ignore).eval()
+    return mapped_weights.stream(base_model.load(folder, recipe.task, labels=(), seed=0, note=_ignore).eval())
 
 
 @contextmanager

@@ -122,12 +122,14 @@ def render_card(
     origin = spec.provenance
     header = licenses.model_header(origin.model_license, origin.data_terms)
     header["base_model"] = origin.model if origin.revision else ""
+    weights = "float32"
     if isinstance(recipe, TransformersRecipe):
         header |= {"library_name": "transformers", "pipeline_tag": recipe.task.traits.pipeline}
+        weights = "float16" if recipe.ctc else "16 bits" if recipe.merges_into_16_bits else weights
     facts = {
         "Title": job_title(spec),
         "Model": describe_model(spec),
-        "Weights": "float16" if isinstance(recipe, TransformersRecipe) and recipe.ctc else "float32",
+        "Weights": weights,
         "Base model": origin.model,
         "Base model revision": origin.revision,
         "Base model license": (origin.model_license or "unknown") if origin.model else "",

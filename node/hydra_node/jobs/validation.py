@@ -50,7 +50,7 @@ def preparing_validation(ipfs: Blocks, request: JobRequest, draft: Draft) -> Ite
 
     The baseline of a built-in network has to wait, because it runs the module that is being traced.
     """
-    if draft.estimate and (draft.defers_baseline or recognizers.kind_of(draft.recipe)):
+    if draft.estimate and (draft.is_shapes_only or draft.defers_baseline or recognizers.kind_of(draft.recipe)):
         yield partial(_held_out_rows, request, draft)  # without the half second that scikit-learn takes to import
         return
     from sklearn.exceptions import ConvergenceWarning

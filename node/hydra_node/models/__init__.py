@@ -12,6 +12,7 @@ Before training:
 2. `buckets` chooses the shapes of the micro-batches, and `compiler` traces the draft in those shapes. `phones` adjusts
    these choices for a job that browsers train.
 3. `memory_plan` fits the program into the trainers' memory, and `gradient_check` compares its gradient with PyTorch's.
+   `speed` finds how fast it trains.
 
 A dry run goes through the same steps with a sample of the rows; see `estimates`.
 

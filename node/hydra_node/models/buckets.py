@@ -21,6 +21,7 @@ from hydra_node.models.memory_plan import JOB_SHARE
 
 FEW_BUCKETS, MANY_BUCKETS = 6, 16
 TRACED_TENSORS = 4200  # parameter tensors times buckets, which take some tens of seconds to trace
+UNROLLED_TENSORS = 8400  # likewise, which take as long to unroll, load and plan
 SMALL_MODEL_PARAMETERS = 1_000_000  # below which tracing takes longer than any padding that it could save
 MIN_BUCKET_SAVING, AMPLE_BUCKET_SAVING = 0.005, 0.05  # of a trainer's time
 PREPARING_PARAMETER_TOKENS = 2e8
@@ -67,15 +68,16 @@ def overhead_tokens(module: nn.Module, machine_bytes: float) -> int:
     return tokens
 
 
-def max_bucket_count(module: nn.Module) -> int:
+def max_bucket_count(module: nn.Module, *, is_unrolled: bool = False) -> int:
     """Return how many micro-batch shapes may be traced for a model. A model with many tensors gets fewer.
 
     Each shape is traced separately, and the time and the size of a trace grow with the model's number of tensors.
+    `is_unrolled` says that only a few of its equal layers are traced, which leaves the work of loading each graph.
     """
     sizes = [each.numel() for each in module.parameters()]
     if sum(sizes) < SMALL_MODEL_PARAMETERS:
         return FEW_BUCKETS
-    return max(FEW_BUCKETS, min(MANY_BUCKETS, TRACED_TENSORS // len(sizes)))
+    return max(FEW_BUCKETS, min(MANY_BUCKETS, (UNROLLED_TENSORS if is_unrolled else TRACED_TENSORS) // len(sizes)))
 
 
 def min_bucket_saving(module: nn.Module, lengths: Counter[int], samples: float) -> float:

@@ -20,7 +20,7 @@ from torch.nn import functional
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.engine.manifest import Bucket
-from hydra_node.compute.exact.tracing import Loss
+from hydra_node.compute.exact.tracing import Loss, Stack
 from hydra_node.compute.fidelity.layer_checks import UntrainedStatisticsError
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row
@@ -88,6 +88,8 @@ class Draft:
         aimed_bytes: The memory within which the job's program should stay even on a large machine.
         estimate: If the draft is only an estimate, the numbers of samples in the job itself. See `estimates`.
         is_proven: Whether Hydra's own tests compare the traced gradient of this architecture with PyTorch's.
+        is_shapes_only: Whether this is an estimate whose module has only placeholders for its weights.
+        stack: The module's equal layers, if a few of them can be traced and checked in place of all.
         defers_baseline: Whether this is an estimate that leaves it to the job to fit a baseline.
     """
 
@@ -112,6 +114,8 @@ class Draft:
     aimed_bytes: float = math.inf
     estimate: SampleCounts | None = None
     is_proven: bool = False
+    is_shapes_only: bool = False
+    stack: Stack | None = None
     defers_baseline: bool = False
 
 

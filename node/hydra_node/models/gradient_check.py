@@ -14,15 +14,22 @@ from typing import NamedTuple
 import numpy as np
 import torch
 
-from hydra_node.compute.data.sampler import Indices, Sampler
+from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.manifest import MicroBatch, split_into_micro_batches
+from hydra_node.compute.engine.manifest import Bucket, MicroBatch, split_into_micro_batches
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact import tracing
 from hydra_node.compute.exact.graph import Array
-from hydra_node.compute.fidelity.comparison import Comparison, Results, WeightedBatch, compare_with_torch
+from hydra_node.compute.fidelity.comparison import (
+    Comparison,
+    Results,
+    WeightedBatch,
+    compare_with_torch,
+    distance,
+    run_unrounded,
+)
 from hydra_node.compute.fidelity.layer_checks import check_frozen_statistics
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.events import Notice, Topic
@@ -51,8 +58,8 @@ class GradientCheck(NamedTuple):
 
     Attributes:
         distance: The L2 distance between the two gradients at the initial weights, relative to the norm of PyTorch's.
-            If that is large, it is instead the median of the distances for single micro-batches. It is None in the
-            estimate for a default model, which compares nothing.
+            If that is large, it is instead the median of the distances for single micro-batches. It is None in an
+            estimate that compares nothing. Weights in 8 or 4 bits are the same on both sides.
         samples: The size of the compared batch.
         micro_batches: The number of micro-batches into which trainers divide that batch.
         frozen_batch_norms: The number of batch normalization layers. Training does not update their statistics.
@@ -104,7 +111,7 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
     if drafted.estimate and drafted.is_proven:
         return GradientCheck(None, 0, 0, batch_norms, False)
     if isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.ctc:
-        return _measure_rounding(drafted, program, train)
+        return _measure_rounding(drafted, program, _shortest(program, train), is_padded=True)
     program, train = _affordable_part(drafted, program, train)
     samples = _choose_samples(program, train)
     micro_batches = list(program.micro_batches(samples))
@@ -113,18 +120,19 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
 
     exact, learns = _exact_gradient(program, samples, train)
     _, module_weights = tracing.state_arrays(drafted.module)
-    frozen = program.read_frozen() | module_weights  # the module's own weights replace the stored ones
+    stored = program.read_frozen()
     release_freed_memory()
     trainable = program.unflatten(program.read_parameters(), "state/")
     with compare_with_torch(drafted.module, drafted.loss, graphs) as comparison:
-        distance = comparison.distance(exact, parts)
-        if distance > LARGE_DISTANCE and len(parts) >= MIN_PARTS_OF_MEDIAN:
-            distance = _median_distance(comparison, program, micro_batches, parts)
+        if _has_other_weights(program):
+            moved = distance(exact, run_unrounded(graphs, parts, trainable, stored))
+        elif (moved := comparison.distance(exact, parts)) > LARGE_DISTANCE and len(parts) >= MIN_PARTS_OF_MEDIAN:
+            moved = _median_distance(comparison, program, micro_batches, parts)
         if isinstance(drafted.recipe, ModuleRecipe):
             _look_for_rare_faults(comparison, drafted, program, train)
         if isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.task.traits.model_kind == "CAUSAL_LM":
             _check_causal(comparison, program)
-        comparison.check_graphs(graphs, parts, trainable, frozen)
+        comparison.check_graphs(graphs, parts, trainable, stored | module_weights)
         # Nothing is divided if each sample is a micro-batch of its own.
         reads_padding = not drafted.reads_padding and _check_splitting(comparison, drafted, program, samples)
     if not learns:  # last, because the comparison may know the cause
@@ -132,7 +140,41 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
             f"the gradient of the first {CANDIDATES} samples is zero, so the job would learn nothing",
             remedy="check that the loss is differentiable, and check the labels and the initial weights",
         )
-    return GradientCheck(distance, len(samples), len(micro_batches), batch_norms, reads_padding)
+    return GradientCheck(moved, len(samples), len(micro_batches), batch_norms, reads_padding)
+
+
+def short_bucket(drafted: Draft, program: Program) -> Bucket:
+    """Return the small shape in which the first layers of a `program` with equal layers are compared with PyTorch."""
+    length = min(MIN_TOKENS, program.manifest.max_length)
+    return Bucket.of(length, rows=2 if 2 * length <= affordable_tokens(drafted) else 1)
+
+
+def check_first_layers(drafted: Draft, shallow: Program, train: SampleSource) -> GradientCheck:
+    """Do `check_gradient` for a `shallow` program: the first few of a model's equal layers, in the `short_bucket`.
+
+    The draft's module must be shortened to the same layers.
+    """
+    [bucket] = shallow.manifest.buckets
+    samples = _cut(train.draw_first(shallow.spec, min(len(train), 2 * bucket.rows)), shallow, bucket.length)
+    return check_gradient(drafted, shallow, samples)
+
+
+def check_all_layers(drafted: Draft, program: Program, train: SampleSource, shallow: GradientCheck) -> GradientCheck:
+    """Complete the `shallow` result of `check_first_layers`, by comparing the whole stored model on one sample.
+
+    That is skipped for weights in 8 or 4 bits, which PyTorch's model does not have.
+    """
+    profiler.check_memory(program.spec, None, VECTORS, profiler.working_bytes(program))
+    if _has_other_weights(program):
+        return shallow
+    sample = _shortest(program, train)
+    if sample.lengths_or_zeros()[0] > affordable_tokens(drafted):
+        sample = _cut(sample, program, MIN_TOKENS)
+    return _measure_rounding(drafted, program, sample, is_padded=False)._replace(reads_padding=shallow.reads_padding)
+
+
+def _has_other_weights(program: Program) -> bool:
+    return any(encoding.is_lossy for encoding in program.manifest.encodings.values())
 
 
 def _median_distance(
@@ -148,15 +190,27 @@ def _median_distance(
     return statistics.median(comparison.distance(exact, [part]) for exact, part in zip(gradients, parts, strict=True))
 
 
-def _measure_rounding(drafted: Draft, program: Program, train: SampleSource) -> GradientCheck:
-    """Compare the gradients of one short sample only, for a model whose architecture Hydra's own tests compare."""
-    sample = _by_length(train.draw_first(program.spec, min(len(train), ENOUGH_SAMPLES))).take(np.arange(1))
+def _shortest(program: Program, train: SampleSource) -> Samples:
+    return _by_length(train.draw_first(program.spec, min(len(train), ENOUGH_SAMPLES))).take(np.arange(1))
+
+
+def _measure_rounding(drafted: Draft, program: Program, sample: Samples, *, is_padded: bool) -> GradientCheck:
+    """Compare the gradients of one sample only, for a model whose architecture Hydra's own tests compare.
+
+    `is_padded` says whether PyTorch needs the sample in the shape of its micro-batch.
+    """
     [batch] = program.micro_batches(sample)
+    graph = program.graphs[batch.bucket].gradient
+    part = _as_part(program, batch, batch.bucket if is_padded else int(sample.lengths_or_zeros()[0]))
     uncached = replace(program, manifest=program.manifest.replace(cache_weights=False))  # torch holds the weights too
-    exact, _ = _exact_gradient(uncached, sample, train)
+    exact, _ = _exact_gradient(uncached, sample, sample)
     release_freed_memory()
-    with compare_with_torch(drafted.module, drafted.loss, [program.graphs[batch.bucket].gradient]) as comparison:
-        return GradientCheck(comparison.distance(exact, [_as_part(program, batch, batch.bucket)]), 1, 1, 0, False)
+    if _has_other_weights(program):
+        trainable = program.unflatten(program.read_parameters(), "state/")
+        expected = run_unrounded([graph], [_as_part(program, batch, batch.bucket)], trainable, program.read_frozen())
+        return GradientCheck(distance(exact, expected), 1, 1, 0, False)
+    with compare_with_torch(drafted.module, drafted.loss, [graph]) as comparison:
+        return GradientCheck(comparison.distance(exact, [part.take(slice(1))]), 1, 1, 0, False)
 
 
 def affordable_tokens(drafted: Draft) -> float:
@@ -182,22 +236,21 @@ def _affordable_part(drafted: Draft, program: Program, train: SampleSource) -> t
     program = replace(program, manifest=program.manifest.replace(buckets=buckets, sample_buckets=b""))
     if not is_cut:
         return program, train
+    return program, LazySamples(len(train), lambda indices: _cut(train.take(indices), program, length))
+
+
+def _cut(samples: Samples, program: Program, length: int) -> Samples:
+    """Return a part of each sample that has at most `length` tokens."""
+    assert samples.lengths is not None
     sequences = [feed for feed in program.manifest.feeds if feed.is_sequence]
-
-    def take(indices: Indices) -> Samples:
-        samples = train.take(indices)
-        assert samples.lengths is not None
-        # The labels of a conversation look like padding until its first response, so keep the part around that.
-        scalars = [feed for feed in sequences if not feed.shape]
-        first_values = [np.argmax(samples.tensors[feed.name] != feed.padding, axis=1) for feed in scalars]
-        starts = np.maximum(np.max(first_values, axis=0) - length // 2, 0)
-        tensors = dict(samples.tensors)
-        for feed in sequences:
-            rows = [row[start:] for row, start in zip(tensors[feed.name], starts, strict=True)]
-            tensors[feed.name] = feed.pad(rows, length)
-        return Samples(tensors, samples.keys, np.minimum(samples.lengths, length))
-
-    return program, LazySamples(len(train), take)
+    # The labels of a conversation look like padding until its first response, so keep the part around that.
+    first_values = [np.argmax(samples.tensors[feed.name] != feed.padding, 1) for feed in sequences if not feed.shape]
+    starts = np.maximum(np.max(first_values, axis=0) - length // 2, 0)
+    tensors = dict(samples.tensors)
+    for feed in sequences:
+        rows = [row[start:] for row, start in zip(tensors[feed.name], starts, strict=True)]
+        tensors[feed.name] = feed.pad(rows, length)
+    return Samples(tensors, samples.keys, np.minimum(samples.lengths, length))
 
 
 def _look_for_rare_faults(comparison: Comparison, drafted: Draft, program: Program, train: SampleSource) -> None:

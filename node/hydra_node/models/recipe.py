@@ -229,6 +229,11 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
         """Whether an export also holds the LoRA adapters alone. A speech model differs from its base in more."""
         return bool(self.lora) and self.task is not Task.TRANSCRIPTION
 
+    @property
+    def merges_into_16_bits(self) -> bool:
+        """Whether the exported model has 16 bits. Without adapters, it is the only copy of what was trained."""
+        return bool(self.lora) and self.task.traits.model_kind == "CAUSAL_LM"
+
     def describe(self) -> str:
         """Return which weights are trained, such as "LoRA rank 8"."""
         if self.lora:

@@ -1,14 +1,15 @@
 """Turn a program and its trained parameters back into a model that PyTorch or transformers loads."""
 
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
 import msgspec
 
 from hydra_node.compute.engine import serialization
-from hydra_node.compute.engine.program import Program
-from hydra_node.compute.exact.graph import Array
-from hydra_node.compute.exact.weights import CompactWeight, Frozen, widen
+from hydra_node.compute.engine.manifest import FrozenTensor
+from hydra_node.compute.engine.program import Program, view_frozen
+from hydra_node.compute.exact.weights import Frozen, widen
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models.recipe import (
@@ -23,7 +24,7 @@ from hydra_node.models.recipe import (
     decode_recipe,
 )
 from hydra_node.models.speech.exporting import save_recognizer
-from hydra_node.system import extras, filesystem
+from hydra_node.system import extras, filesystem, mapped_files
 from hydra_node.system.allocator import infrequent_garbage_collection
 from hydra_node.system.sandbox.confinement import SandboxGrant
 from hydra_node.system.sandbox.process import CallLimits, SandboxFailedError, call_once, start_in_advance
@@ -33,6 +34,7 @@ VALIDATION_FILE = "validation.msgpack"
 REBUILDING_SECONDS = 300  # and one more for each megabyte of weights
 _REBUILDING_BYTES = 3 * 10**9  # for the libraries
 _REBUILDING_COPIES = 4  # of the weights
+_FROZEN_FILE, _TRAINED_FILE = "frozen.bin", "trained.safetensors"
 
 
 def read_recipe(program: Program) -> Recipe:
@@ -84,13 +86,17 @@ def _rebuild_in(
         start_in_advance(grant, __name__, "hydra_node.models.huggingface.rebuilding", "transformers.modeling_utils")
     names = (name for name in program.extra_files() if name not in (RECIPE_FILE, VALIDATION_FILE))
     files = {name: program.files[name].read_bytes() for name in names}
-    tensors = folder / "traced.safetensors"
-    _save_as_stored(_state(program, parameters), tensors)
-    rebuild = partial(_rebuild, recipe, files, str(tensors.absolute()), str(folder.absolute()))
+    with (folder / _FROZEN_FILE).open("wb") as file:
+        file.writelines(program.frozen_stream())
+    with (folder / _TRAINED_FILE).open("wb") as file:
+        file.writelines(serialization.buffers(program.unflatten(parameters, "state/"), {}))
+    rebuild = partial(_rebuild, recipe, files, program.manifest.frozen, str(folder.absolute()))
     if is_own:
         rebuild(is_own=True)
         return
-    size = tensors.stat().st_size
+    size = parameters.nbytes + sum(
+        max(2 * each.size, each.encoding.nbytes(each.size)) for each in program.manifest.frozen
+    )
     limits = CallLimits(REBUILDING_SECONDS + size / 1e6, _REBUILDING_BYTES + _REBUILDING_COPIES * size)
     try:
         call_once(rebuild, limits, grant)
@@ -102,30 +108,29 @@ def _rebuild_in(
 
 
 def _rebuild(
-    recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, folder: str, *, is_own: bool = False
+    recipe: TransformersRecipe,
+    files: dict[str, bytes],
+    frozen: Sequence[FrozenTensor],
+    folder: str,
+    *,
+    is_own: bool = False,
 ) -> None:
+    inputs: dict[str, Frozen] = dict(serialization.load(Path(folder, _TRAINED_FILE).read_bytes())[0])
+    if frozen:
+        inputs |= view_frozen(frozen, mapped_files.map_file(Path(folder, _FROZEN_FILE)))
     with infrequent_garbage_collection():
         from hydra_node.models.huggingface.rebuilding import save_transformers  # only the sandbox imports transformers
 
-        save_transformers(recipe, files, Path(tensors), Path(folder), is_own=is_own)
+        save_transformers(recipe, files, _by_own_names(inputs), Path(folder), is_own=is_own)
 
 
 def _state(program: Program, parameters: Vector) -> dict[str, Frozen]:
     """Return the parameters and buffers of the traced module, by their names in it."""
-    inputs = program.read_frozen() | program.unflatten(parameters, "state/")
+    return _by_own_names(program.read_frozen() | program.unflatten(parameters, "state/"))
+
+
+def _by_own_names(inputs: dict[str, Frozen]) -> dict[str, Frozen]:
     return {name.removeprefix("state/"): each for name, each in inputs.items() if name.startswith("state/")}
-
-
-def _save_as_stored(tensors: dict[str, Frozen], path: Path) -> None:
-    """Write the tensors for the process that rebuilds the model. Weights of 16 bits stay so, to save memory."""
-    arrays: dict[str, Array] = {}
-    for name, tensor in tensors.items():
-        if isinstance(tensor, CompactWeight) and tensor.codes.itemsize == 2:
-            arrays[name] = tensor.codes
-        else:
-            arrays[name] = widen(tensor)
-    with path.open("wb") as file:
-        file.writelines(serialization.buffers(arrays, {}))
 
 
 def _save_widened(tensors: dict[str, Frozen], recipe: NetworkRecipe | ModuleRecipe, path: Path) -> None:

@@ -276,7 +276,7 @@ def test_lora_teaches_a_base_model_to_end_its_turn(ipfs, sponsor, tmp_path, is_t
     parameters = train_single(program, *samples.split(program.spec)).parameters
     saving.save_model(program, parameters, tmp_path, is_own=True)
 
-    tuned = transformers.AutoModelForCausalLM.from_pretrained(tmp_path)
+    tuned = transformers.AutoModelForCausalLM.from_pretrained(tmp_path, dtype=torch.float32)
     prompt = sponsor.tokenizer.apply_chat_template(chats[0][:1], add_generation_prompt=True, return_tensors="pt")
     [tokens] = tuned.generate(**prompt, max_new_tokens=9, do_sample=False)
     assert sponsor.tokenizer.decode(tokens).endswith("assistant:ok<end>")

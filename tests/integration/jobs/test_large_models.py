@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 import errno
 import json
 from collections import Counter
@@ -17,14 +18,18 @@ from examples.demo import cluster as clusters
 from examples.demo.cluster import SPONSOR, Cluster, Node
 from harness.planning import store_and_check
 from hydra_node.chain.contracts.plan import Parameters
+from hydra_node.compute.engine.program import frozen_stream_bytes
 from hydra_node.compute.exact.weights import widen
+from hydra_node.compute.fidelity import wide_products
 from hydra_node.compute.inputs import open_program
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.models import gradient_check
+from hydra_node.errors import HydraError
+from hydra_node.models import gradient_check, saving
 from hydra_node.models.compiler import draft_model
-from hydra_node.models.huggingface import base_model
+from hydra_node.models.huggingface import base_model, mapped_weights
 from hydra_node.models.options import TrainingOptions
+from hydra_node.models.recipe import Task
 from tests.support.training.pretrained import save_model
 
 pytestmark = pytest.mark.slow
@@ -37,7 +42,7 @@ def write_sums(path, prompt_words):
 
 
 def prepare(ipfs, folder, data, **chosen):
-    options = TrainingOptions(lora=2, micro_batch=1, **chosen)
+    options = TrainingOptions(**{"lora": 2, "micro_batch": 1} | chosen)
     cid = importing.create(ipfs, data, ReadOptions(), license_name="none", report=print)
     drafted = draft_model(ipfs, str(folder), cid, options, print)
     spec, check = store_and_check(ipfs, drafted, options)
@@ -76,6 +81,75 @@ def test_torch_never_sees_texts_that_it_cannot_afford(ipfs, tmp_path, monkeypatc
     assert program.manifest.max_length > 160
     assert max(lengths) <= 16
     assert 0 < check.distance < 0.01, "the part that is compared has targets"
+
+
+@pytest.mark.parametrize(("layers", "dtype"), [(8, torch.bfloat16), (1, torch.float32)])
+def test_mapped_weights_give_the_same_program_and_scores(ipfs, tmp_path, monkeypatch, layers, dtype):
+    folder = save_model("llama", tmp_path / "model", hidden_size=64, intermediate_size=64, num_hidden_layers=layers)
+    loaded = transformers.AutoModelForCausalLM.from_pretrained(folder, dtype=torch.float32)
+    (folder / "model.safetensors").unlink()
+    loaded.generation_config.num_beams = 3
+    copy.deepcopy(loaded).to(dtype).save_pretrained(folder, max_shard_size=40_000)
+    data = write_sums(tmp_path / "sums.jsonl", 1)
+    _, expected, _ = prepare(ipfs, folder, data)
+
+    monkeypatch.setattr(base_model, "MAX_WIDENED_BYTES", 0)
+    monkeypatch.setattr(base_model, "MAX_RESIDENT_BYTES", 0)
+    monkeypatch.setattr(wide_products, "SLAB", 1000)
+    drafted, program, check = prepare(ipfs, folder, data)
+    assert mapped_weights.is_mapped(drafted.module.get_input_embeddings().weight)
+    assert 0 < check.distance < 0.01
+    assert list(program.frozen_stream()) == list(expected.frozen_stream())
+    assert drafted.module.generation_config.num_beams == 3
+
+    streamed = mapped_weights.stream(base_model.load(folder, Task.CAUSAL_LM, (), 0, print))
+    assert mapped_weights.is_mapped(streamed.lm_head.weight)
+    tokens = torch.tensor([[2, 7, 5, 256, 3]])
+    assert torch.allclose(streamed(tokens).logits, loaded(tokens).logits, atol=1e-5)
+
+
+def test_jobs_with_other_data_and_adapters_store_the_same_rounded_weights(ipfs, tmp_path):
+    """A trainer keeps those files for the next job."""
+    folder = save_model("llama", tmp_path / "model", hidden_size=64, intermediate_size=64, num_hidden_layers=8)
+    _, first, check = prepare(ipfs, folder, write_sums(tmp_path / "short.jsonl", 1), weight_bits=4)
+    _, second, _ = prepare(ipfs, folder, write_sums(tmp_path / "long.jsonl", 5), weight_bits=4, lora=4)
+    assert 0 < check.distance < 0.01, "the weights' own rounding does not count"
+    weights = frozen_stream_bytes(each for each in first.manifest.frozen if each.name.startswith("state/"))
+    assert b"".join(first.frozen_stream())[:weights] == b"".join(second.frozen_stream())[:weights]
+
+
+def test_rounded_weights_are_compared_and_exported_as_they_are_stored(ipfs, tmp_path):
+    folder = save_model("llama", tmp_path / "model", hidden_size=64, intermediate_size=64)
+    _, program, check = prepare(ipfs, folder, write_sums(tmp_path / "sums.jsonl", 1), weight_bits=4)
+    assert 0 < check.distance < 0.01
+    saving.save_model(program, program.read_parameters(), tmp_path)
+    exported = safetensors.torch.load_file(tmp_path / "model.safetensors")["model.layers.0.mlp.up_proj.weight"]
+    stored = program.read_frozen()["state/base_model.model.model.layers.0.mlp.up_proj.base_layer.weight"]
+    assert stored.encoding.bits == 4
+    assert torch.allclose(exported.float(), torch.from_numpy(widen(stored)), rtol=torch.finfo(torch.bfloat16).eps)
+
+
+def test_pairs_are_checked_on_the_first_of_equal_layers(ipfs, tmp_path):
+    pair = {"prompt": "Is it far to the next town?", "chosen": "No, it is quite near.", "rejected": "No."}
+    (tmp_path / "pairs.jsonl").write_text(json.dumps(pair))
+    folder = save_model("llama", tmp_path / "model", num_hidden_layers=8, initializer_range=0.3)
+    drafted, _, check = prepare(ipfs, folder, str(tmp_path / "pairs.jsonl"), validation_split=0)
+    assert drafted.stack and 0 < check.distance < 0.05
+
+
+def test_a_damaged_layer_is_found_beyond_those_that_are_compared_closely(ipfs, tmp_path):
+    folder = save_model("llama", tmp_path / "model", num_hidden_layers=8)
+    stored = safetensors.torch.load_file(folder / "model.safetensors")
+    stored["model.layers.6.mlp.up_proj.weight"][0, 0] = torch.nan
+    safetensors.torch.save_file(stored, folder / "model.safetensors")
+    with pytest.raises(HydraError, match="is not finite"):
+        prepare(ipfs, folder, write_sums(tmp_path / "sums.jsonl", 1))
+
+
+def test_equal_layers_that_read_later_tokens_are_refused(ipfs, tmp_path):
+    folder = save_model("llama", tmp_path / "model", num_hidden_layers=8, is_causal=False, initializer_range=0.3)
+    with pytest.raises(HydraError, match="reads later tokens"):
+        prepare(ipfs, folder, write_sums(tmp_path / "sums.jsonl", 1))
 
 
 def test_a_full_disk_is_not_blamed_on_the_model(ipfs, tmp_path, monkeypatch):

@@ -103,7 +103,8 @@ def working_bytes(program: Program) -> int:
     training = batch_bytes(batch, program.manifest.sample_bytes)
 
     graphs = [graph for pair in program.graphs.values() for graph in pair]
-    training += executor_bytes(graphs, program.manifest.encodings, program.manifest.cache_weights)
+    manifest = program.manifest
+    training += program.executor_bytes or executor_bytes(graphs, manifest.encodings, manifest.cache_weights)
     return max(loading, training)
 
 

@@ -15,7 +15,7 @@ import itertools
 import mmap
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple, Protocol
 from weakref import WeakValueDictionary
@@ -42,11 +42,12 @@ from hydra_node.compute.engine.manifest import (
 )
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE, with_trace
 from hydra_node.compute.exact.graph import Array, DType, Graph, InvalidGraphError, TensorType
-from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, encode, stored_array
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, encode, release, stored_array
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.errors import HydraError
+from hydra_node.events import with_progress
 from hydra_node.system.filesystem import folder_on_disk
 
 MAX_MANIFEST_BYTES = 8 << 20
@@ -99,6 +100,12 @@ class Counts(NamedTuple):
     frozen: int
     frozen_bytes: int
 
+    @classmethod
+    def of(cls, manifest: ProgramManifest) -> Counts:
+        """Count the tensors that a program's manifest lists."""
+        parameters, frozen = (sum(each.size for each in group) for group in (manifest.parameters, manifest.frozen))
+        return cls(parameters, frozen, frozen_stream_bytes(manifest.frozen))
+
 
 @dataclass(frozen=True, slots=True)
 class Program(ProgramLayout):
@@ -109,10 +116,12 @@ class Program(ProgramLayout):
     Attributes:
         graphs: The graphs of each shape of micro-batch, by its sequence length.
         files: All files of the program's folder, by name.
+        executor_bytes: The result of `profiler.executor_bytes`, if this process has counted it while planning the job.
     """
 
     graphs: Mapping[int, Graphs]
     files: Mapping[str, ProgramFile]
+    executor_bytes: int | None = field(default=None, kw_only=True)
 
     def gradient_operations(self, bucket: int) -> int:
         return self.graphs[bucket].gradient.operations
@@ -147,8 +156,11 @@ class Program(ProgramLayout):
 
     def read_frozen(self) -> dict[str, Frozen]:
         """Return the model's frozen tensors by their input names, as read-only views of a temporary file."""
-        contents = (shard.read_bytes() for shard in self._shards(FROZEN_PREFIX))
-        return map_frozen(self.manifest.frozen, contents)
+        return map_frozen(self.manifest.frozen, self.frozen_stream())
+
+    def frozen_stream(self) -> Iterator[bytes]:
+        """Yield the bytes of all frozen tensors in order, a file at a time. See `view_frozen`."""
+        return (shard.read_bytes() for shard in self._shards(FROZEN_PREFIX))
 
     def collate(self, columns: Sequence[Column], rows: Sequence[Row]) -> Samples:
         """Stack rows of the job's dataset into a batch of arrays.
@@ -227,26 +239,59 @@ def write_program(
     Raises:
         HydraError: An argument is outside the limits of a manifest.
     """
+    manifest = describe_program(
+        feeds=feeds,
+        buckets=buckets,
+        trainable=trainable,
+        frozen=frozen,
+        encodings=encodings,
+        cache_weights=cache_weights,
+        targets_per_sample=targets_per_sample,
+        lengths=lengths,
+    )
+    (folder / MANIFEST_FILE).write_bytes(manifest.to_json())
+    for bucket, pair in graphs.items():
+        for name, document in _graph_files(bucket, pair).items():
+            (folder / name).write_bytes(document)
+    _write_trainable(folder, trainable)
+    _write_frozen(folder, manifest.frozen, frozen)
+    return Counts.of(manifest)
+
+
+def describe_program(
+    *,
+    feeds: Sequence[Feed],
+    buckets: Sequence[Bucket],
+    trainable: Mapping[str, Array],
+    frozen: Mapping[str, Frozen],
+    encodings: Mapping[str, Encoding] | None = None,
+    cache_weights: bool = True,
+    targets_per_sample: float = 1.0,
+    lengths: Sequence[int] = (),
+) -> ProgramManifest:
+    """Return the manifest that `write_program` writes for the same arguments. No weight is read."""
     parameters = [{"name": name.removeprefix("state/"), "shape": tensor.shape} for name, tensor in trainable.items()]
     entries = describe_frozen(frozen, encodings or {})
     fields: dict[str, object] = {"parameters": parameters, "feeds": feeds, "buckets": buckets}
     fields |= {"frozen": entries, "cache_weights": cache_weights, "targets_per_sample": targets_per_sample}
     fields["sample_buckets"] = list_sample_buckets(buckets, lengths)
     try:
-        manifest = ProgramManifest.from_dict(fields)
+        return ProgramManifest.from_dict(fields)
     except ValidationError as error:
         raise HydraError(f"invalid {MANIFEST_FILE}: {error}") from None
-    (folder / MANIFEST_FILE).write_bytes(manifest.to_json())
-    for bucket, pair in graphs.items():
-        (folder / gradient_file(bucket)).write_bytes(with_trace(pair.gradient).to_bytes())
-        (folder / evaluation_file(bucket)).write_bytes(pair.evaluation.to_bytes())
-    _write_trainable(folder, trainable)
-    _write_frozen(folder, entries, frozen)
-    return Counts(
-        parameters=sum(tensor.size for tensor in trainable.values()),
-        frozen=sum(entry.size for entry in entries),
-        frozen_bytes=frozen_stream_bytes(entries),
-    )
+
+
+def as_loaded(bucket: int, pair: Graphs) -> Graphs:
+    """Return the very graphs that `load_program` will return once a bucket's graphs are written.
+
+    What is planned for them now therefore need not be planned again. Raises HydraError if they exceed a limit.
+    """
+    return Graphs(*itertools.starmap(_parse_graph, _graph_files(bucket, pair).items()))
+
+
+def _graph_files(bucket: int, pair: Graphs) -> dict[str, bytes]:
+    gradient = pair.gradient if "trace" in pair.gradient.outputs else with_trace(pair.gradient)
+    return {gradient_file(bucket): gradient.to_bytes(), evaluation_file(bucket): pair.evaluation.to_bytes()}
 
 
 def describe_frozen(tensors: Mapping[str, Frozen], encodings: Mapping[str, Encoding]) -> tuple[FrozenTensor, ...]:
@@ -273,7 +318,8 @@ def _write_frozen(folder: Path, entries: Sequence[FrozenTensor], tensors: Mappin
     Only one tensor at a time is converted to its encoding.
     """
     written = 0
-    for part in itertools.chain.from_iterable(_frozen_parts(entry, tensors[entry.name]) for entry in entries):
+    listed = with_progress(entries, len(entries), "converting the weights", "tensors")
+    for part in itertools.chain.from_iterable(_frozen_parts(entry, tensors[entry.name]) for entry in listed):
         remaining = part
         while len(remaining):
             number, used = divmod(written, FROZEN_FILE_BYTES)
@@ -286,6 +332,7 @@ def _frozen_parts(entry: FrozenTensor, tensor: Frozen) -> Iterator[Array]:
     stored = stored_array(encode(tensor, entry.encoding))
     yield stored.reshape(-1).view(np.uint8)
     yield np.zeros(_aligned(stored.nbytes) - stored.nbytes, np.uint8)
+    release(tensor)
 
 
 def map_frozen(entries: Sequence[FrozenTensor], contents: Iterable[bytes]) -> dict[str, Frozen]:
@@ -317,6 +364,11 @@ def map_frozen(entries: Sequence[FrozenTensor], contents: Iterable[bytes]) -> di
             raise
         reason = f"{folder} has no room for the model's {size / 1e6:,.0f} MB of frozen weights"
         raise OSError(error.errno, f"{reason} (TMPDIR selects another folder)") from error
+    return view_frozen(entries, stream)
+
+
+def view_frozen(entries: Sequence[FrozenTensor], stream: mmap.mmap) -> dict[str, Frozen]:
+    """Return a program's frozen tensors by name, as views of a mapped file that holds their whole `stream` of bytes."""
     tensors = {}
     offset = 0
     for entry in entries:
@@ -415,13 +467,18 @@ def _parse_graph(name: str, document: bytes) -> Graph:
         graph = _graphs_in_use[digest] = _graphs_in_use.get(digest) or Graph.from_bytes(document)
     except InvalidGraphError as error:
         raise HydraError(f"the program's {name} is invalid: {error}") from error
+    check_operations(name, graph)
+    return graph
+
+
+def check_operations(name: str, graph: Graph) -> None:
+    """Raise HydraError if the graph in a program's file `name` takes more operations than trainers accept."""
     if graph.operations > MAX_OPERATIONS:
         raise HydraError(
             f"the program's {name} takes {graph.operations:,} operations",
             expected=f"at most {MAX_OPERATIONS:,}",
             remedy="use a smaller model, shorter samples or a smaller micro-batch",
         )
-    return graph
 
 
 def _input_types(manifest: ProgramManifest, bucket: Bucket) -> dict[str, TensorType]:

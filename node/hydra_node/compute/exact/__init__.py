@@ -6,7 +6,8 @@ defined to the last bit, and every machine runs that graph.
 - Making a graph: `tracing` runs a torch module on the data-less tensors of `symbolic`. `lowering` and `attention`
   express torch's operators with the array interface of `builder`. `preservation` undoes the side effects on the module,
   and `seeding` initializes weights reproducibly.
-- Rewriting a graph: `recomputation` saves memory, and `execution_trace` adds a proof of work.
+- Rewriting a graph: `unrolling` repeats a traced layer, `recomputation` saves memory, and `execution_trace` adds a
+  proof of work.
 - Running a graph: `execution` defines the interface, and `backends` creates an executor from the `reference`
   implementation, the `fused` CPU kernels or `gpu`. `weights` stores frozen inputs in fewer bits, with codes from
   `block_rounding`, and `constants` holds the numbers that all executors share.

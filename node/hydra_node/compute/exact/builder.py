@@ -148,13 +148,18 @@ class Builder:
         return pruned_graph(self.nodes, {name: value.view for name, value in outputs.items()})
 
 
-def pruned_graph(nodes: Sequence[Node], outputs: Mapping[str, View]) -> Graph:
-    """Return the validated graph of those `nodes` that the named `outputs` need."""
+def needed_nodes(nodes: Sequence[Node], outputs: Mapping[str, View]) -> list[int]:
+    """Return the ascending indices of those `nodes` that the named `outputs` need."""
     needed = {view.node for view in outputs.values()}
     for index in range(len(nodes) - 1, -1, -1):
         if index in needed:
             needed.update(view.node for view in nodes[index].operands)
-    new_index = {old: new for new, old in enumerate(sorted(needed))}
+    return sorted(needed)
+
+
+def pruned_graph(nodes: Sequence[Node], outputs: Mapping[str, View]) -> Graph:
+    """Return the validated graph of those `nodes` that the named `outputs` need."""
+    new_index = {old: new for new, old in enumerate(needed_nodes(nodes, outputs))}
 
     def renumber(view: View) -> View:
         return replace(view, node=new_index[view.node])

@@ -15,7 +15,7 @@ from torch import Tensor
 from hydra_node.compute.exact import constants as c
 from hydra_node.compute.exact.execution import Executor
 from hydra_node.compute.exact.graph import Array, DType, Graph, Node, Operator, View
-from hydra_node.compute.exact.weights import Frozen, widen
+from hydra_node.compute.exact.weights import Frozen, release, widen
 
 _DTYPES = {DType.FLOAT: torch.float32, DType.INT: torch.int32}
 _SLICE = 32  # BLOCK * LEVELS * (LEVELS + 1) / _SLICE stays below 2^24, the limit of float32's integers
@@ -268,4 +268,6 @@ class ReferenceExecutor(Executor):
 
 def _as_tensor(array: Frozen) -> Tensor:
     """Convert an input for one reader, because all weights may not fit in memory as float32."""
-    return torch.from_numpy(np.require(widen(array), requirements="W"))
+    tensor = torch.from_numpy(np.require(widen(array), requirements="W"))
+    release(array)
+    return tensor

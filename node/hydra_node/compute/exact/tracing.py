@@ -4,9 +4,12 @@ A graph's inputs are named "batch/<name>" for the data, "state/<name>" for param
 int32 keys (B,) that seed each sample's dropout.
 """
 
+import bisect
 import contextlib
+import itertools
 import traceback
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,13 +18,14 @@ from torch import Tensor, nn
 from torch.distributions import Distribution
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
-from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value, pruned_graph
+from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value, needed_nodes, pruned_graph
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.lowering.randomness import KeyedRandom
 from hydra_node.compute.exact.lowering.simplification import simplified
 from hydra_node.compute.exact.preservation import preserve_module
 from hydra_node.compute.exact.seeding import LOCK
 from hydra_node.compute.exact.symbolic import Recorder, to_array, to_frozen
+from hydra_node.compute.exact.unrolling import TRACED_LAYERS, Sweep, UnequalLayersError, unrolled
 from hydra_node.compute.exact.weights import Frozen
 from hydra_node.errors import UnsupportedModelError
 
@@ -42,6 +46,23 @@ class Traced(NamedTuple):
 
     graph: Graph
     constants: dict[str, Array]
+
+
+class Stack(NamedTuple):
+    """The `layers` of a model that run one after another and differ only in their weights, and their `name` in it."""
+
+    name: str
+    layers: nn.ModuleList
+
+    @contextlib.contextmanager
+    def shortened(self, depth: int) -> Iterator[None]:
+        """Leave the model only its first `depth` layers inside the block."""
+        others = list(self.layers)[depth:]
+        del self.layers[depth:]
+        try:
+            yield
+        finally:
+            self.layers.extend(others)
 
 
 def state_arrays(module: nn.Module) -> tuple[dict[str, Array], dict[str, Frozen]]:
@@ -76,20 +97,75 @@ def trace_gradient(module: nn.Module, loss: Loss, batch: Batch) -> Traced:
 
 
 def trace_gradient_and_scores(
-    module: nn.Module, loss: Loss, batch: Batch, names: Sequence[str]
+    module: nn.Module, loss: Loss, batch: Batch, names: Sequence[str], stack: Stack | None = None
 ) -> tuple[Traced, Traced]:
     """Trace a module once, and return both its gradient graph and a graph for evaluation.
 
     The first is that of `trace_gradient`. The second computes those outputs of the `loss` that are listed in `names`,
-    such as "loss" and "correct", for each sample.
+    such as "loss" and "correct", for each sample. With the module's `stack`, only a few of its layers are run, which
+    gives the same graphs sooner; see `unrolling`.
     """
+    if stack:
+        with contextlib.suppress(UnequalLayersError):
+            return _trace_unrolled(module, loss, batch, names, stack)
+    builder = Builder()
+    outputs, scores = _record_gradient(builder, module, loss, batch, names)
+    return _finish(builder, outputs), _finish(builder, scores)
+
+
+def _trace_unrolled(
+    module: nn.Module, loss: Loss, batch: Batch, names: Sequence[str], stack: Stack
+) -> tuple[Traced, Traced]:
+    builder = Builder()
+    marks: list[tuple[int, int]] = []  # a layer whose result or its gradient is known, and the number of nodes by then
+
+    def mark(layer: int, *_: object) -> None:
+        marks.append((layer, len(builder.nodes)))
+
+    def mark_both_passes(layer: int, _module: nn.Module, _inputs: object, output: Any) -> None:
+        mark(layer)
+        if isinstance(output, Tensor) and output.requires_grad:
+            output.register_hook(partial(mark, layer))  # type: ignore[no-untyped-call]
+
+    marked = list(range(TRACED_LAYERS - 1))
+    with stack.shortened(TRACED_LAYERS), contextlib.ExitStack() as hooks:
+        for layer in marked:
+            hooks.enter_context(stack.layers[layer].register_forward_hook(partial(mark_both_passes, layer)))
+        recorded = _record_gradient(builder, module, loss, batch, names)
+    passes = [dict(each) for each in itertools.batched(marks, len(marked), strict=False)]
+    if not passes or any(list(each) not in (marked, marked[::-1]) for each in passes):
+        raise UnequalLayersError
+
+    def finish(outputs: Mapping[str, Value], order: Iterable[str]) -> Traced:
+        views = {name: value.view for name, value in outputs.items()}
+        nodes = simplified(builder.nodes, views.values(), builder.backward_start)
+        needed = needed_nodes(nodes, views)
+        sweeps = [
+            Sweep([bisect.bisect_left(needed, bound) for bound in each.values()], list(each) != marked)
+            for each in passes
+        ]
+        graph = unrolled(pruned_graph(nodes, views), sweeps, stack.name, len(stack.layers))
+        return _with_constants(builder, Graph(graph.nodes, {name: graph.outputs[name] for name in order}))
+
+    outputs, scores = recorded
+    gradients = (_gradient_name(name) for name, tensor in state_tensors(module).items() if tensor.requires_grad)
+    return finish(outputs, ["loss", *gradients]), finish(scores, scores)
+
+
+def _gradient_name(parameter: str) -> str:
+    return "gradient/" + parameter.removeprefix("state/")
+
+
+def _record_gradient(
+    builder: Builder, module: nn.Module, loss: Loss, batch: Batch, names: Sequence[str]
+) -> tuple[dict[str, Value], dict[str, Value]]:
+    """Return the outputs of the gradient graph, and those of the evaluation graph."""
     trainable = {name: tensor for name, tensor in state_tensors(module).items() if tensor.requires_grad}
     for name, parameter in trainable.items():
         if parameter.dtype is not torch.float32:
             raise UnsupportedModelError(f"{name} is {parameter.dtype}", expected="float32", remedy="call .float()")
     samples = _count_samples(batch)
     like_weights = torch.empty(samples)
-    builder = Builder()
     with _recording(builder, module, batch) as (recorder, inputs), torch.enable_grad():
         result = loss(module, inputs)
         losses = per_sample_losses(result, samples)
@@ -102,8 +178,8 @@ def trace_gradient_and_scores(
         outputs = {"loss": recorder.value(total)}
         for (name, parameter), gradient in zip(trainable.items(), gradients, strict=True):
             value = recorder.value(torch.zeros_like(parameter) if gradient is None else gradient)
-            outputs["gradient/" + name.removeprefix("state/")] = value
-    return _finish(builder, outputs), _finish(builder, scores)
+            outputs[_gradient_name(name)] = value
+    return outputs, scores
 
 
 def trace_forward(module: nn.Module, function: Callable[[Any, Any], Mapping[str, Tensor]], batch: Batch) -> Traced:
@@ -161,6 +237,10 @@ def named_scores(result: Tensor | Mapping[str, Tensor], names: Sequence[str]) ->
 def _finish(builder: Builder, outputs: Mapping[str, Value]) -> Traced:
     views = {name: value.view for name, value in outputs.items()}
     graph = pruned_graph(simplified(builder.nodes, views.values(), builder.backward_start), views)
+    return _with_constants(builder, graph)
+
+
+def _with_constants(builder: Builder, graph: Graph) -> Traced:
     return Traced(graph, {name: array for name, array in builder.constants.items() if name in graph.inputs})
 
 

@@ -23,6 +23,7 @@ import numpy as np
 from hydra_node.compute.exact import constants as c
 from hydra_node.compute.exact.graph import Array, Shape
 from hydra_node.errors import HydraError
+from hydra_node.system import mapped_files
 
 _PIECE = 1 << 20  # elements that are converted at a time, so that a large matrix is never copied as a whole
 _SCALE_LIMIT_BITS = (127 + 116) << 7  # 2^116 in bfloat16. Levels are below 2^11, so all elements are finite.
@@ -141,6 +142,11 @@ def encoding_of(weight: Frozen) -> Encoding:
 def stored_array(weight: Frozen) -> Array:
     """Return the array that holds a weight in memory: the codes of a compact weight, or the plain array."""
     return weight.codes if isinstance(weight, CompactWeight) else weight
+
+
+def release(weight: Frozen) -> None:
+    """If a weight lies in a result of `mapped_files.map_file`, take it out of memory until it is read again."""
+    mapped_files.release(stored_array(weight).ctypes.data, weight.nbytes)
 
 
 def encodings_of(frozen: Mapping[str, Frozen]) -> dict[str, Encoding]:

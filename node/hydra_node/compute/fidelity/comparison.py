@@ -114,8 +114,7 @@ class Comparison:
 
     def distance(self, found: Results, batches: Sequence[WeightedBatch]) -> float:
         """Return the relative L2 distance between the gradient in `found` and torch's gradient for the `batches`."""
-        expected = self._run_torch(batches, point=0)
-        return _relative(math.hypot(*_errors(found, expected).values()), _gradient_norm(expected))
+        return distance(found, self._run_torch(batches, point=0))
 
     def check_graphs(
         self,
@@ -137,12 +136,7 @@ class Comparison:
         """
 
         def run_graphs(point: int) -> Results:
-            executor = UnroundedExecutor(frozen, "cpu")
-            weights = _moved(trainable, point)
-            totals = {name: np.zeros(shape, np.float32) for name, (_, shape) in graphs[0].output_types.items()}
-            for graph, batch in zip(graphs, batches, strict=True):
-                executor.accumulate(graph, batch.inputs() | weights, totals)
-            return totals
+            return run_unrounded(graphs, batches, _moved(trainable, point), frozen)
 
         # A module that keeps state agrees with its trace on its first call, so that call is not the one to compare.
         self._run_torch(batches[:1], point=0, backward=False)
@@ -223,6 +217,25 @@ class Comparison:
         # A loss may write to its batch.
         copies = {name: each.to("cpu", traced_dtype(each.dtype), copy=True) for name, each in batch.tensors.items()}
         return tracing.per_sample_losses(self._loss(self._module, copies), len(batch.weights))
+
+
+def run_unrounded(
+    graphs: Sequence[Graph],
+    batches: Sequence[WeightedBatch],
+    trainable: Mapping[str, Array],
+    frozen: Mapping[str, Frozen],
+) -> Results:
+    """Run each gradient graph on its batch in ordinary float32, and add up the results. See `check_graphs`."""
+    executor = UnroundedExecutor(frozen, "cpu")
+    totals = {name: np.zeros(shape, np.float32) for name, (_, shape) in graphs[0].output_types.items()}
+    for graph, batch in zip(graphs, batches, strict=True):
+        executor.accumulate(graph, {**batch.inputs(), **trainable}, totals)
+    return totals
+
+
+def distance(found: Results, expected: Results) -> float:
+    """Return the L2 distance between two results, relative to the norm of the `expected` gradient."""
+    return _relative(math.hypot(*_errors(found, expected).values()), _gradient_norm(expected))
 
 
 def _find_difference(run: Callable[[int], Results], run_torch: Callable[[int, float], Results]) -> Difference | None:

@@ -20,6 +20,8 @@ from hydra_node.compute.exact.lowering.randomness import KeyedRandom
 from hydra_node.compute.exact.reference import ReferenceExecutor
 from hydra_node.compute.exact.seeding import LOCK
 from hydra_node.compute.exact.symbolic import Recorder, to_array
+from hydra_node.compute.fidelity import wide_products
+from hydra_node.system import mapped_files
 
 _HALF_PRECISION = (torch.float16, torch.bfloat16)
 _SOFTMAXES = frozenset({"_softmax", "_log_softmax"})
@@ -69,6 +71,10 @@ class _Control(EagerDispatchMode):
         self, func: OpOverload, types: object, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
         kwargs = {name: _widen(each) for name, each in (kwargs or {}).items()}
+        if func is torch.ops.aten.mm.default and _is_large_weight(args[1]):
+            return wide_products.multiply(self._operand(args[0]), args[1], self._operand)
+        if func is torch.ops.aten.embedding.default:  # only the rows that are looked up need converting
+            return _widen(func(*args, **kwargs))
         if not func.is_view:
             args = [_widen(each) for each in args]
         if self._draws and torch.Tag.nondeterministic_seeded in func.tags:
@@ -80,6 +86,10 @@ class _Control(EagerDispatchMode):
             return func(args[0].double(), *args[1:], **kwargs).float()
         return func(*args, **kwargs)
 
+    def _operand(self, tensor: Tensor) -> Tensor:
+        operand: Tensor = self._disturb(tensor.float()) if self._noise else tensor.float()
+        return operand
+
     def _disturb(self, argument: Any) -> Any:
         if not isinstance(argument, Tensor) or not argument.is_floating_point():
             return argument
@@ -88,9 +98,16 @@ class _Control(EagerDispatchMode):
         return errors.mul_(self._noise).add_(1).mul_(argument)
 
 
+def _is_large_weight(matrix: Tensor) -> bool:
+    is_stored = matrix.dtype in _HALF_PRECISION or mapped_files.is_mapped(matrix.data_ptr())
+    return is_stored and matrix.numel() > wide_products.SLAB
+
+
 def _widen(argument: Any) -> Any:
     if isinstance(argument, Tensor) and argument.dtype in _HALF_PRECISION:
-        return argument.float()
+        widened = argument.float()
+        wide_products.release(argument)
+        return widened
     if isinstance(argument, torch.dtype) and argument in _HALF_PRECISION:
         return torch.float32
     return argument

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -51,6 +52,7 @@ def draft_request(
     publishes: bool,
     is_hosted: bool,
     is_estimate: bool = False,
+    ceiling_bytes: float = math.inf,
 ) -> tuple[Draft, WrittenTexts]:
     """Read a request's data, check any test set against that, and load the model. See `plan` for the arguments."""
 
@@ -102,7 +104,15 @@ def draft_request(
     keep_existing_objects()
     is_default = request.model == AUTO_MODEL
     draft = compiler.draft_model(
-        ipfs, model_name, dataset, options, note, is_default=is_default, pseudonyms=names, is_estimate=is_estimate
+        ipfs,
+        model_name,
+        dataset,
+        options,
+        note,
+        is_default=is_default,
+        pseudonyms=names,
+        is_estimate=is_estimate,
+        ceiling_bytes=ceiling_bytes,
     )
     if publishes:
         warn_of_recordings(ipfs, dataset, report, is_hosted=is_hosted)

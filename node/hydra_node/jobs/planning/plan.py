@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.model import first_gradient
 from hydra_node.compute.engine.program import Graphs, Program
 from hydra_node.compute.engine.shares import SampleCosts
 from hydra_node.compute.inputs import open_samples
@@ -41,6 +40,7 @@ from hydra_node.models.recipe import (
     Variant,
 )
 from hydra_node.models.speech import recognizers
+from hydra_node.models.speed import measure_speed, predict_speed
 from hydra_node.networks.computers import Computer, core_speed
 from hydra_node.system.allocator import infrequent_garbage_collection, release_freed_memory
 from hydra_node.system.sandbox.scratch import temporary_folder
@@ -164,7 +164,14 @@ def plan(
     machine = MachineKind.choose(request.training, computers, ceiling_bytes)
     options = replace(request.training, memory=machine.memory, card=machine.card)
     draft, written = draft_request(
-        request, inputs, ipfs, report, publishes=publishes, is_hosted=is_hosted, is_estimate=is_estimate
+        replace(request, training=options),
+        inputs,
+        ipfs,
+        report,
+        publishes=publishes,
+        is_hosted=is_hosted,
+        is_estimate=is_estimate,
+        ceiling_bytes=ceiling_bytes,
     )
     from hydra_node.models import compiler  # only now, so that a mistake in the data does not wait for torch
 
@@ -185,6 +192,7 @@ def plan(
         program_cid = unixfs.import_tree(folder, lambda *_: None).cid if is_estimate else ipfs.add(folder)
         variants, defaults, estimate, defers = draft.variants, draft.defaults, draft.estimate, draft.defers_baseline
         speech = recognizers.kind_of(draft.recipe)
+        is_shapes_only = draft.is_shapes_only
         del draft, finish_validation  # the weights are about to be loaded again, as a trainer would load them
         release_freed_memory()
 
@@ -194,10 +202,8 @@ def plan(
         deque(samples.scan(program.spec), maxlen=0)  # reading a sample checks it
         train, validation = samples.split(program.spec)
         # On the CPU: its first gradient is the one that all cards must match, and the crowd's speeds are a core's.
-        model = profiler.build_model_within_memory(program, vectors=0)
-        gradient_digest = first_gradient(model, train)
-        report(Busy("timing the model on this computer"))
-        speed = slowdown * profiler.measure_throughput(model, train, is_warm=True)
+        measured = predict_speed(program, train) if is_shapes_only else measure_speed(program, train)
+        speed = slowdown * measured.samples_per_s
 
         # 4. Fit the batch, the passes, the codec and the seats to a crowd of that speed. On a hosted network, one
         # trainer can start any job.
@@ -210,7 +216,6 @@ def plan(
         starts_with_one = is_hosted and not options.min_trainers
         alone = program.spec.replace(min_trainers=1) if starts_with_one else program.spec
         chosen = crowd.plan(alone, defaults, options, request.spec)
-        model.program = replace(program, spec=chosen)
         if "shares" not in request.spec and _is_batch_size_irrelevant(chosen, speed):
             chosen = chosen.replace(shares="equal")  # sizing could only give all work to the fastest trainer
 
@@ -221,7 +226,7 @@ def plan(
         # 6. Build the spec from these parts.
         parts = {
             "program": str(program_cid),
-            "first_gradient": gradient_digest,
+            "first_gradient": measured.first_gradient,
             "provenance": provenance,
             "audit_rate": DEFAULT_AUDIT_RATE if request.payment.audit_rate is None else request.payment.audit_rate,
         }
@@ -229,6 +234,7 @@ def plan(
         training_samples, held_out = estimate or (len(samples) - len(validation), len(validation))
         sample_bytes = sharded.open_dataset(ipfs, Cid.parse(spec.dataset)).nbytes
         data_bytes = sample_bytes * (training_samples + held_out) // len(samples)
+        unwritten_bytes = spec.frozen_bytes + 4 * spec.parameters if is_shapes_only else 0
         return JobPlan(
             spec=spec,
             crowd=crowd,
@@ -240,9 +246,9 @@ def plan(
             validation=msgspec.structs.replace(prepared, samples=held_out),
             micro_batch=program.manifest.micro_batch,
             samples_per_s=speed,
-            worst_step_seconds=profiler.worst_step_seconds(model, train) if publishes else 0,
-            input_bytes=data_bytes + sum(file.stat().st_size for file in folder.iterdir()),
-            working_bytes=profiler.working_bytes(model.program),
+            worst_step_seconds=measured.worst_step_seconds(chosen) if publishes else 0,
+            input_bytes=data_bytes + unwritten_bytes + sum(file.stat().st_size for file in folder.iterdir()),
+            working_bytes=profiler.working_bytes(replace(program, spec=chosen)),
             graphs=program.graphs,
             variants=variants,
             free_model=speech.free_model(is_default=prepared.may_export_baseline) if speech else "",

@@ -4,10 +4,10 @@ import copy
 import math
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import huggingface_hub
 import safetensors
@@ -22,12 +22,13 @@ from hydra_node.compute.pretrained import build_on_meta_device, parse_config, tr
 from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.events import report_stage
-from hydra_node.models.huggingface import classification_head, trainable_tokens
+from hydra_node.models.huggingface import classification_head, mapped_weights, trainable_tokens
 from hydra_node.models.options import ANOTHER_MODEL, Note
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.system.hub_timeouts import limit_hub_timeouts
 
-_HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "*.codes", "model*.safetensors", "README.md")
+_HUB_SETTINGS = ("*.json", "*.txt", "*.jinja", "*.model", "*.codes", "README.md")
+_HUB_WEIGHTS = "model*.safetensors"
 _WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
 _SHARED_BLOB = re.compile(r"[0-9a-f]{64}")
 SPEECH_TYPES = {"wav2vec2-bert": "w2v-BERT", "whisper": "Whisper"}
@@ -42,16 +43,22 @@ The whole gradient of so small a model is cheap to send between trainers.
 """
 MAX_WIDENED_BYTES = 1 << 29
 """The largest checkpoint that is converted to float32 on loading. A larger one stays in 16 bits, mapped from disk."""
+MAX_RESIDENT_BYTES = 1 << 31
+"""The largest checkpoint of a language model that stays in memory once it has been read; see `mapped_weights`."""
+_LARGE_MODEL = 10**9  # parameters, beyond which nearly all models are published in 16 bits
 _HALF_TYPES = {"BF16": torch.bfloat16, "F16": torch.float16}
 
 
-def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[Path, dict[str, str]]:
+def locate(
+    source: str, note: Note, *, allow_untrained: bool = False, with_weights: bool = True
+) -> tuple[Path, dict[str, str]]:
     """Find or download a transformers model, and check that its folder is safe to load.
 
     Args:
         source: A folder, or a Hugging Face Hub name with an optional `@revision`, which is downloaded.
         note: Receives progress messages.
         allow_untrained: Whether to accept a local folder that has a config and no weights in any format.
+        with_weights: Whether to download the weights too. Otherwise `has_weights` tells whether they are there.
 
     Returns:
         The model's folder, and where it comes from: its "model" name and, if known, "revision" and "model_license".
@@ -72,11 +79,12 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
         folder = _download(name, revision, ["config.json"])
         if (folder / "config.json").is_file():
             read_config(folder)  # which may refuse the model, and spare the sponsor gigabytes of weights
-        folder = _download(name, revision, _HUB_FILES)
+        folder = _download(name, revision, [*_HUB_SETTINGS, _HUB_WEIGHTS] if with_weights else _HUB_SETTINGS)
         origin = {"model": name, "revision": folder.name}
     if (folder / "adapter_config.json").exists():
         raise UnsupportedModelError(f"{source} is an adapter", remedy="merge it with peft's merge_and_unload() first")
-    if not (folder / "config.json").is_file() or not any(folder.glob("*.safetensors")):
+    needs_weights = with_weights or not is_published(origin)
+    if not (folder / "config.json").is_file() or (needs_weights and not any(folder.glob("*.safetensors"))):
         raise UnsupportedModelError(
             f"{source} is not a transformers model in safetensors format",
             expected="a folder with config.json and model.safetensors (pickled weights can run code)",
@@ -87,6 +95,31 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
         with translate_library_errors(f"read the license in {card}"):
             origin["model_license"] = _license_in(huggingface_hub.metadata_load(card) or {})
     return folder, origin
+
+
+def is_published(origin: Mapping[str, str]) -> bool:
+    """Return whether a model comes from the Hugging Face Hub, given its `origin` from `locate`."""
+    return "revision" in origin
+
+
+def has_weights(folder: Path) -> bool:
+    """Return whether a model's folder holds all of its safetensors files."""
+    return all(path.is_file() for path in mapped_weights.checkpoint_files(folder))
+
+
+def checkpoint_bytes(folder: Path) -> int:
+    """Return the size of the safetensors files in a model's folder."""
+    return sum(path.stat().st_size for path in folder.glob(_HUB_WEIGHTS))
+
+
+def published_dtype(folder: Path, model: Any) -> torch.dtype:
+    """Return the type of most of a model's weights. If the `folder` lacks those, the `model`'s config decides."""
+    if has_weights(folder):
+        return _checkpoint_dtype(folder)
+    stated = read_config(folder).dtype
+    if stated in (torch.float32, *_HALF_TYPES.values()):
+        return cast(torch.dtype, stated)
+    return torch.bfloat16 if model.num_parameters() > _LARGE_MODEL else torch.float32
 
 
 def _license_in(header: dict[str, Any]) -> str:
@@ -134,7 +167,7 @@ def _checkpoint_dtype(folder: Path) -> torch.dtype:
 
 def _stored_tensors(folder: Path) -> Iterator[tuple[str, Any]]:
     """Yield the name of each tensor of a checkpoint, and a slice from which its type and elements can be read."""
-    for path in sorted(folder.glob("model*.safetensors")):
+    for path in sorted(folder.glob(_HUB_WEIGHTS)):
         with safetensors.safe_open(path, "pt") as file:
             yield from ((name, file.get_slice(name)) for name in file.keys())  # noqa: SIM118  # it is no mapping
 
@@ -246,35 +279,27 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
         UnsupportedModelError: The architecture does not support the task, or backbone weights are missing.
     """
     report_stage("loading the model")
-    config = read_config(folder)
-    head = classification_head.plan_outputs(config, task, labels)
-    _check_direction(config, task)
-    model_class = architecture(task, config)
-    if model_class.config_class is config.sub_configs.get("text_config"):  # as the Auto classes do
-        note(f"only the language model of {config.model_type} is trained and exported")
-        config = config.get_text_config()
-    if labels:
-        config.id2label = dict(enumerate(head.outputs))
-        config.label2id = {name: index for index, name in config.id2label.items()}
-        config.problem_type = task.traits.problem_type
-        note(head.describe())
+    model_class, config, head = _configure(folder, task, labels, note)
     if is_untrained(folder):
-        note(f"{folder} has no weights: training from scratch")
         config.dtype = torch.float32
         with translate_library_errors("build the model"), seeded(seed):
             return model_class(config)
 
-    is_large = sum(path.stat().st_size for path in folder.glob("model*.safetensors")) > MAX_WIDENED_BYTES
-    dtype = _checkpoint_dtype(folder) if is_large else torch.float32
+    size = checkpoint_bytes(folder)
+    dtype = _checkpoint_dtype(folder) if size > MAX_WIDENED_BYTES else torch.float32
     with translate_library_errors(f"load the weights in {folder}"), seeded(seed):
-        model, info = model_class.from_pretrained(
-            folder,
+        from_pretrained = partial(
+            model_class.from_pretrained,
             config=config,
             dtype=dtype,
-            use_safetensors=True,
             ignore_mismatched_sizes=True,
             output_loading_info=True,
         )
+        if size > MAX_RESIDENT_BYTES and task.traits.model_kind == "CAUSAL_LM":
+            model, info = from_pretrained(None, state_dict=mapped_weights.map_checkpoint(folder))
+            _load_generation_config(model, folder)
+        else:
+            model, info = from_pretrained(folder, use_safetensors=True)
         if dtype is not torch.float32:
             _restore_other_types(model, folder, dtype)
         if not head.is_unchanged:
@@ -291,6 +316,39 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
     if lost:
         raise UnsupportedModelError(f"{len(lost)} weights are missing or have the wrong shape, such as {lost[0]}")
     return model
+
+
+def load_shapes(folder: Path, task: Task, labels: Sequence[str], note: Note) -> Any:
+    """Build the model that `load` would return on torch's meta device, from its config alone. See `placeholders`."""
+    model_class, config, _ = _configure(folder, task, labels, note)
+    with translate_library_errors("build the model"):
+        model = build_on_meta_device(model_class, config)
+        _load_generation_config(model, folder)
+    return model
+
+
+def _configure(
+    folder: Path, task: Task, labels: Sequence[str], note: Note
+) -> tuple[Any, Any, classification_head.ClassifierOutputs]:
+    """Return the class and the config of a model for a task, and what becomes of its classification head."""
+    config = read_config(folder)
+    head = classification_head.plan_outputs(config, task, labels)
+    _check_direction(config, task)
+    model_class = architecture(task, config)
+    if model_class.config_class is config.sub_configs.get("text_config"):  # as the Auto classes do
+        note(f"only the language model of {config.model_type} is trained and exported")
+        config = config.get_text_config()
+    if labels:
+        config.id2label = dict(enumerate(head.outputs))
+        config.label2id = {name: index for index, name in config.id2label.items()}
+        config.problem_type = task.traits.problem_type
+        note(head.describe())
+    return model_class, config, head
+
+
+def _load_generation_config(model: Any, folder: Path) -> None:
+    if model.can_generate() and (folder / "generation_config.json").is_file():
+        model.generation_config = transformers.GenerationConfig.from_pretrained(folder)
 
 
 def _restore_other_types(model: nn.Module, folder: Path, dtype: torch.dtype) -> None:
@@ -405,7 +463,7 @@ def select_trainable(model: Any, recipe: TransformersRecipe) -> Any:
     for parameter in model.parameters():
         # torch's convolutions refuse a 16-bit bias beside float32 activations.
         if parameter.requires_grad or parameter.dim() < 2:
-            parameter.data = parameter.data.float()
+            parameter.data = parameter.data.to(torch.float32, copy=mapped_weights.is_mapped(parameter))
     return model
 
 

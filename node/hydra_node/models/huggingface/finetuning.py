@@ -3,7 +3,9 @@
 `check_export` rehearses the export of all but the weights, so that nobody pays to train a model that would not load.
 """
 
+import contextlib
 import copy
+import math
 import pkgutil
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -12,10 +14,12 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import torch
 import transformers
 
 from hydra_node.compute import pretrained
 from hydra_node.compute.data.sampler import Indices
+from hydra_node.compute.engine.profiler import vector_bytes
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
@@ -27,7 +31,8 @@ from hydra_node.ipfs.blocks import Blocks
 from hydra_node.models import phones
 from hydra_node.models.draft import Draft, explain_unsupported_model
 from hydra_node.models.estimates import ESTIMATE_OPERATIONS, SampleCounts
-from hydra_node.models.huggingface import base_model, classification_head, processor_files, tasks
+from hydra_node.models.huggingface import base_model, classification_head, placeholders, processor_files, tasks
+from hydra_node.models.huggingface.layer_stack import find_stack
 from hydra_node.models.huggingface.samples import store_rows
 from hydra_node.models.huggingface.tasks.preference import with_adapters
 from hydra_node.models.huggingface.tasks.preprocessor import Preprocessor
@@ -37,6 +42,7 @@ from hydra_node.models.hyperparameters import (
     finetuning_defaults,
     pretraining_defaults,
 )
+from hydra_node.models.memory_plan import JOB_SHARE
 from hydra_node.models.options import (
     ANOTHER_MODEL,
     InvalidRequestError,
@@ -49,6 +55,7 @@ from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.system import filesystem
 
 _CHECKED_ROWS = 8
+_HARMLESS_WEIGHTS = 10**8  # which any sponsor can hold in float32, so that the exact plan of the memory can decide
 
 
 def draft(
@@ -75,17 +82,17 @@ def draft(
         is_default: Whether Hydra has chosen the model. A classifier that cannot read the texts' script is then no
             error, because the job can export character n-grams instead.
         pseudonyms: Knows the names of the dataset's speakers, which decide whom to hold out.
-        is_estimate: Whether a sample may stand for the rows, and a costly baseline is left to the job.
+        is_estimate: Whether a sample may stand for the rows, and a costly baseline is left to the job. The draft
+            of a language model, of a large model or of one that is not downloaded then has only the weights' shapes.
 
     Raises:
         InvalidRequestError: The data does not suit the task, or a row is invalid.
         UnsupportedModelError: The model cannot be loaded or does not support the task.
     """
     folder, origin = located
-    from_scratch = base_model.is_untrained(folder)
     task = options.task or infer_task(data.columns)
     note(f"task: {task}" + ("" if options.task else " (inferred from the columns; see --task)"))
-    _check_options(options, task, from_scratch)
+    _check_options(options, task)
     if task is Task.TRANSCRIPTION:
         # Each clip is a micro-batch that outlasts a round trip, so browsers need no larger batch and no lower rank.
         options = replace(options, browsers=False)
@@ -94,13 +101,13 @@ def draft(
 
     # Load the model for the task, and decide which weights to train.
     names = _output_names(task, data.columns)
-    model = base_model.load(folder, task, names, options.seed, note)
-    options = options if from_scratch else _with_default_adapters(options, model, note)
+    is_shapes_only = is_estimate and not _helps_estimate(folder, task)
+    model, options, from_scratch = _load(located, task, names, options, note, is_shapes_only=is_shapes_only)
     width = getattr(model.config.get_text_config(), "hidden_size", 768)
     defaults = pretraining_defaults(width) if from_scratch else finetuning_defaults(task, options, width)
 
     # Turn as many rows as the job will read into samples.
-    preprocessor = preprocessor_of(task)(model, folder, data.columns, options, note)
+    preprocessor = preprocessor_of(task)(model, folder, data.columns, options, note, has_weights=not is_shapes_only)
     has_fallback = is_default and task in (Task.TEXT_CLASSIFICATION, Task.REGRESSION)
     samples = store_rows(
         ipfs,
@@ -118,7 +125,8 @@ def draft(
     tokens = preprocessor.special_targets() if options.lora else ()
     if tokens:
         note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
-    check_export(files, preprocessor, data, np.unique(samples.rows))
+    if not is_shapes_only:
+        check_export(files, preprocessor, data, np.unique(samples.rows))
     recipe = TransformersRecipe(
         task,
         options.lora or 0,
@@ -128,7 +136,7 @@ def draft(
         preprocessor.prompt_format,
         output_scaling=preprocessor.output_scaling,
     )
-    with seeded(options.seed):
+    with contextlib.nullcontext() if is_shapes_only else seeded(options.seed):
         module = base_model.select_trainable(model, recipe).eval()
     method = "from scratch" if from_scratch else recipe.describe()
     description = f"{origin['model'][:160]} ({task}, {method})"
@@ -136,11 +144,15 @@ def draft(
         samples.draft(module, recipe, origin, description),
         files=files,
         is_proven=is_default,
+        is_shapes_only=is_shapes_only,
+        stack=find_stack(module) if task.generates else None,
         variants=compare_sizes(model.config) if task is Task.TRANSCRIPTION else (),
     )
     if task.generates:
         return drafted
-    if drafted.estimate and not _is_baseline_cheap(model, drafted, samples.stored, drafted.estimate):
+    if drafted.estimate and (
+        is_shapes_only or not _is_baseline_cheap(model, drafted, samples.stored, drafted.estimate)
+    ):
         if not from_scratch:
             base_model.freeze_hidden_head(model)  # as the job will, once it has fitted the output layer
         return replace(drafted, defers_baseline=True)
@@ -148,6 +160,70 @@ def draft(
         return drafted
     keeps_head = classification_head.plan_outputs(base_model.read_config(folder), task, names).is_unchanged
     return _fit_output_layer(model, drafted, samples.stored, samples.rows, note, keeps_head=keeps_head)
+
+
+def _helps_estimate(folder: Path, task: Task) -> bool:
+    """Return whether a dry run reads a model's weights: to score a classifier's baseline, or to hear a language."""
+    is_at_hand = base_model.has_weights(folder) and base_model.checkpoint_bytes(folder) <= base_model.MAX_WIDENED_BYTES
+    return is_at_hand and task.traits.model_kind != "CAUSAL_LM"
+
+
+def _load(
+    located: tuple[Path, Mapping[str, str]],
+    task: Task,
+    labels: Sequence[str],
+    options: TrainingOptions,
+    note: Note,
+    *,
+    is_shapes_only: bool,
+) -> tuple[Any, TrainingOptions, bool]:
+    """Return the model, the options with the default adapters, and whether the model trains from scratch."""
+    folder, origin = located
+    from_scratch = not base_model.is_published(origin) and base_model.is_untrained(folder)
+    if from_scratch or is_shapes_only:
+        model = base_model.load_shapes(folder, task, labels, note)
+    else:
+        model = base_model.load(folder, task, labels, options.seed, note)
+
+    is_too_large = model.num_parameters() > max(_HARMLESS_WEIGHTS, _most_trained_weights(options))
+    if from_scratch and is_shapes_only and (options.lora or options.head_only or (is_too_large and options.lora != 0)):
+        note(f"{folder} has no weights: estimating a job on the pretrained model, which will need them")
+        from_scratch = False
+    if not from_scratch:
+        options = _with_default_adapters(options, model, note)
+    elif options.lora or options.head_only:
+        raise InvalidRequestError(
+            f"{folder} has no weights, and only a pretrained model can stay frozen",
+            remedy="add its safetensors files, or train all weights from scratch; a dry run needs no weights",
+        )
+    else:
+        note(f"{folder} has no weights: training from scratch")
+    trains_all = not (options.lora or options.head_only)
+    if trains_all and is_too_large:
+        raise _too_many_weights(model.num_parameters(), options)
+
+    if is_shapes_only:
+        frozen = base_model.backbone_parameters(model) | set(model.parameters() if task.generates else ())
+        dtype = torch.float32 if from_scratch else base_model.published_dtype(folder, model)
+        with pretrained.translate_library_errors("build the model"):
+            placeholders.fill(model, set() if trains_all else frozen, dtype)
+    elif from_scratch:
+        model = base_model.load(folder, task, labels, options.seed, lambda _: None)
+    return model, options, from_scratch
+
+
+def _most_trained_weights(options: TrainingOptions) -> float:
+    return JOB_SHARE * options.memory * 1e9 / vector_bytes(1)
+
+
+def _too_many_weights(count: int, options: TrainingOptions) -> InvalidRequestError:
+    most = _most_trained_weights(options)
+    return InvalidRequestError(
+        f"the job does not fit a machine with {options.memory:g} GB of memory: training all of its {count:,} weights "
+        f"needs one with over {math.floor(options.memory * count / most):,} GB",
+        remedy=f"train adapters on a pretrained model (--lora {base_model.DEFAULT_LORA_RANK}), "
+        f"or choose a model with fewer than {most / 1e6:,.0f} million weights",
+    )
 
 
 def _output_names(task: Task, columns: Sequence[Column]) -> tuple[str, ...]:
@@ -212,7 +288,7 @@ def infer_task(columns: Sequence[Column]) -> Task:
     return Task.TEXT_CLASSIFICATION if with_role(columns, "label") else Task.CAUSAL_LM
 
 
-def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> None:
+def _check_options(options: TrainingOptions, task: Task) -> None:
     has_images = task is Task.IMAGE_CLASSIFICATION
     if (has_images and options.max_length) or (not has_images and options.image_size):
         raise InvalidRequestError("--image-size applies only to images, and --max-length only to texts")
@@ -223,8 +299,6 @@ def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> 
         options.reject_changed(f"the task {task}", "beta")
     if options.head_only and task.generates:
         raise InvalidRequestError("a model that generates text has no separate head", remedy="omit --head-only")
-    if from_scratch and (options.lora or options.head_only):
-        raise InvalidRequestError("--lora and --head-only need a model with weights", remedy="train all weights")
 
 
 def check_export(files: Mapping[str, bytes], preprocessor: Preprocessor, data: DatasetReader, rows: Indices) -> None:

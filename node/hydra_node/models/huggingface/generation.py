@@ -22,7 +22,7 @@ from hydra_node.compute.pretrained import translate_library_errors
 from hydra_node.datasets.columns import ChatMessage, Column
 from hydra_node.errors import InvalidOptionError, UnsupportedModelError
 from hydra_node.events import with_progress
-from hydra_node.models.huggingface import base_model
+from hydra_node.models.huggingface import base_model, mapped_weights
 from hydra_node.models.huggingface.tasks.chat import Conversation, Dialogue
 from hydra_node.models.huggingface.tasks.language_modeling import LanguageModeling
 from hydra_node.models.huggingface.tasks.text import capacity_of
@@ -205,6 +205,8 @@ def _to_best_device(model: Any) -> Any:
     except RuntimeError as error:
         _log.warning("the GPU has failed, so the CPU writes the answers: %s", error)
     # Most CPUs are several times slower in 16 bits.
+    if mapped_weights.is_mapped(model.get_input_embeddings().weight):
+        return mapped_weights.stream(model)
     fits_widened = psutil.virtual_memory().available >= needed * torch.float32.itemsize
     return _convert(model.cpu(), torch.float32 if fits_widened else stored)
 

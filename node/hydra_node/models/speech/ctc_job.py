@@ -89,7 +89,8 @@ def draft(
     if options.lora == 0:
         what = "w2v-BERT is too large to train all of its weights"
         raise InvalidRequestError(what, remedy=f"omit --lora 0, or pass --model {SMALL_SPEECH_MODEL}")
-    encoder = loading.load_encoder(folder)
+    is_shapes_only = is_estimate and not base_model.has_weights(folder)
+    encoder = loading.load_encoder(folder, is_shapes_only=is_shapes_only)
     transcription = CtcTranscription(encoder, folder, data.columns, options, note)
     defaults = ctc_defaults(len(data), is_quick=options.quick)
     samples = store_rows(
@@ -100,7 +101,7 @@ def draft(
     rank = 0 if options.quick else options.lora or LORA_RANK
     with seeded(options.seed):
         module = network.CtcNetwork(encoder, len(layout.letters), _tuned_layers(layers, options.quick), rank).train()
-    if layout.is_continued:
+    if layout.is_continued and not is_shapes_only:
         loading.load_head(module, folder)
     recipe = TransformersRecipe(Task.TRANSCRIPTION, rank, options.quick, columns=data.used_columns(), ctc=layout)
     summary = f"{origin['model'][:160]} ({recipe.task}, {recipe.describe()})"
@@ -110,6 +111,7 @@ def draft(
         variants=_variants(layers, len(data), is_quick=options.quick),
         aimed_bytes=_AIMED_BYTES if options.memory <= DEFAULT_MEMORY else math.inf,
         is_proven=True,
+        is_shapes_only=is_shapes_only,
     )
 
 

@@ -14,7 +14,7 @@ from hydra_node.compute.pretrained import build_on_meta_device, translate_librar
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.events import report_stage
 from hydra_node.models.exported.ctc_decoding import DECODING_FILE
-from hydra_node.models.huggingface import base_model
+from hydra_node.models.huggingface import base_model, placeholders
 from hydra_node.models.options import ANOTHER_MODEL
 from hydra_node.models.speech.exact_layers import ExactLayers
 from hydra_node.models.speech.exporting import FIXED_SETTINGS, DecodingSettings
@@ -46,8 +46,10 @@ class Checkpoint:
             return tensor
 
 
-def load_encoder(folder: Path) -> Any:
+def load_encoder(folder: Path, *, is_shapes_only: bool = False) -> Any:
     """Return the first LAYERS of the w2v-BERT model in `folder`, frozen, with its matrices rounded to 16 bits.
+
+    With `is_shapes_only`, only the config is read, and the weights are `placeholders`.
 
     Raises:
         UnsupportedModelError: The model has unusual settings, or its weights do not fit its config.
@@ -58,6 +60,9 @@ def load_encoder(folder: Path) -> Any:
     config.update({"mask_time_prob": 0.0, "mask_feature_prob": 0.0})
     with translate_library_errors(f"load the weights in {folder}"):
         encoder = build_on_meta_device(transformers.Wav2Vec2BertModel, config)
+        if is_shapes_only:
+            placeholders.fill(encoder, set(encoder.parameters()), torch.float16)
+            return encoder.requires_grad_(False)
         checkpoint = Checkpoint(folder)
         weights = {
             name: checkpoint.read(name).to(torch.float16 if empty.dim() > 1 else torch.float32, copy=True)

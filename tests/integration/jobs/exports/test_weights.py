@@ -1,4 +1,4 @@
-"""An export holds exactly what was trained, in float32, whatever its base model's type."""
+"""An export holds exactly what was trained. Only a language model with merged adapters is rounded, to 16 bits."""
 
 import re
 
@@ -17,6 +17,7 @@ from hydra_node.jobs import trained_model
 from hydra_node.models import saving
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.exported.prediction_code import describe_usage
+from hydra_node.models.huggingface import rebuilding
 from hydra_node.models.options import TrainingOptions
 from tests.support.training.exports import export_folder
 from tests.support.training.pretrained import save_model
@@ -79,11 +80,13 @@ def test_the_merged_model_and_the_adapter_equal_the_trained_one(ipfs, tmp_path, 
         for name, trained in program.unflatten(parameters).items():
             module.get_parameter(name).copy_(torch.from_numpy(trained))
     merged = getattr(transformers, recipe.task.traits.auto_class).from_pretrained(tmp_path)
-    assert merged.dtype is torch.float32
+    is_rounded = data is ANSWERS
+    assert merged.dtype is (torch.bfloat16 if is_rounded else torch.float32)
     inputs = {"input_ids": torch.tensor([[2, 7, 5, 256, 3]])}
     scale, offset = recipe.output_scaling or (1, 0)
     expected = module(**inputs).logits * scale + offset
-    assert (merged(**inputs).logits - expected).abs().max() <= 1e-5 * expected.abs().max()
+    tolerance = 4 * torch.finfo(torch.bfloat16).eps if is_rounded else 1e-5
+    assert (merged.float()(**inputs).logits - expected).abs().max() <= tolerance * expected.abs().max()
 
     monkeypatch.chdir(tmp_path)
     _, code = re.findall(r"```python\n(.*?)```", describe_usage(recipe), re.DOTALL)
@@ -91,19 +94,30 @@ def test_the_merged_model_and_the_adapter_equal_the_trained_one(ipfs, tmp_path, 
     assert (card["model"](**inputs).logits - expected).abs().max() <= 1e-5 * expected.abs().max()
 
 
-def test_weights_of_16_bits_are_widened_and_stay_tied(ipfs, tmp_path):
-    base = save_model("llama", tmp_path / "base", hidden_size=64)
+@pytest.mark.parametrize("dtype", [torch.bfloat16, torch.float16])
+def test_a_merged_language_model_keeps_16_bits_and_its_smallest_changes(ipfs, tmp_path, monkeypatch, dtype):
+    monkeypatch.setattr(rebuilding, "_SLAB", 1000)
+    base = save_base("gpt2", tmp_path / "base", dtype, n_embd=128)
     _, program, parameters = create_job(ipfs, base, ANSWERS)
+    layer = "transformer.h.0.attn.c_attn"
+    trained = program.unflatten(parameters)
+    down, up = (torch.from_numpy(trained[f"base_model.model.{layer}.lora_{side}.default.weight"]) for side in "AB")
+    up *= 0.05 * torch.finfo(dtype).eps
     saving.save_model(program, parameters, tmp_path, is_own=True)
 
     original, merged = (safetensors.torch.load_file(each / "model.safetensors") for each in (base, tmp_path))
-    assert {name: each.dtype for name, each in merged.items()} == dict.fromkeys(original, torch.float32)
-    layer = "model.layers.0.self_attn.q_proj"
-    trained = program.unflatten(parameters)
-    down, up = (torch.from_numpy(trained[f"base_model.model.{layer}.lora_{side}.default.weight"]) for side in "AB")
-    assert merged[f"{layer}.weight"].equal(original[f"{layer}.weight"].float() + 2 * (up @ down))
+    assert {name: each.dtype for name, each in merged.items()} == dict.fromkeys(original, dtype)
+    assert merged["transformer.wpe.weight"].equal(original["transformer.wpe.weight"])
+    before, after, change = original[f"{layer}.weight"].float(), merged[f"{layer}.weight"].float(), 2 * (up @ down).T
+
+    def kept_share(weight):
+        return float(((weight - before) * change).sum() / change.square().sum())
+
+    assert kept_share((before + change).to(dtype).float()) < 0.7, "the nearest numbers lose much of so small a change"
+    assert kept_share(after) == pytest.approx(1, abs=0.05)
+    assert torch.allclose(after, before + change, rtol=torch.finfo(dtype).eps, atol=1e-7)
     model = transformers.AutoModelForCausalLM.from_pretrained(tmp_path)
-    assert model.lm_head.weight is model.model.embed_tokens.weight
+    assert model.lm_head.weight is model.transformer.wte.weight
 
 
 def test_changes_that_16_bits_cannot_hold_survive_the_export_of_a_job_without_adapters(ipfs, tmp_path):

@@ -36,6 +36,7 @@ class Preprocessor(ABC):
         columns: The columns of the dataset's rows.
         options: The sponsor's choices.
         note: Receives decisions that the sponsor should know of.
+        has_weights: Whether the model can be run. In a dry run, its weights may be only placeholders.
         processor: The tokenizer, or the processor of images or speech, to be saved with the model.
         prompt_format: How a language model's prompts are joined with their responses.
         output_scaling: For regression, the factor and the offset that give the output the unit of the label.
@@ -58,6 +59,7 @@ class Preprocessor(ABC):
     columns: Sequence[Column]
     options: TrainingOptions
     note: Note
+    has_weights: bool = field(default=True, kw_only=True)
     processor: Any = None
     prompt_format: PromptFormat = PromptFormat.PLAIN
     output_scaling: tuple[float, float] | None = None

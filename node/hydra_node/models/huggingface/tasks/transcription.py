@@ -188,6 +188,8 @@ class Transcription(Preprocessor):
             )
         if given or not known:
             return given
+        if not self.has_weights:
+            return next(iter(known))  # any token takes the same time
         probed = rows[split_order(self.options.seed, len(rows)).indices(0, min(len(rows), _PROBED_CLIPS))]
         language = self._detect_language(data.take(probed.tolist()))
         self.note(f"borrowing Whisper's token {language!r}, which fits best whatever the language (--target-language)")
