@@ -108,6 +108,11 @@ BENCHMARKS = (
         "memory and time of LoRA on 1,024 tokens, against peft with gradient checkpointing",
         options=("--model", "HuggingFaceTB/SmolLM2-135M-Instruct"),
     ),
+    Benchmark(
+        "large_model",
+        "a dry run and a paid job on two layers of an 8B model",
+        options=("--layers", "2"),
+    ),
     Benchmark("gateway", "how much faster simulated phones make a gateway"),
     Benchmark("gateway_job", "one real browser beside a gateway, in a paid job", reads=(data.SUPPORT_REQUESTS,)),
     Benchmark("browser_speed", "gradients in Chromium against the CPU executor"),
