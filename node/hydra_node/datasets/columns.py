@@ -1,6 +1,7 @@
 """The description of a dataset's columns: their names, the kinds of their values and their roles in training."""
 
 import math
+import re
 from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NotRequired, TypedDict, get_args
@@ -29,6 +30,9 @@ Role = Literal["input", "label", "prompt", "completion", "rejected", "system", "
 
 `rejected` is an answer to which people preferred the row's `completion`.
 """
+
+LANGUAGE_NAME = re.compile(r"\w[\w '\u2019()-]{0,39}")
+"""What the name of a language may consist of. It enters the prompts, the card and the script of a translator."""
 
 Row = dict[str, Any]
 """Values by column name. A missing value is None. Otherwise the type follows the column's kind:
@@ -95,6 +99,7 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         scale: The divisor in that formula.
         missing: Whether the column has missing values.
         date: Set if the column's numbers are dates, in seconds since 1970. See `dates`.
+        language: The name of the texts' language, if the column is one side of a translator's parallel sentences.
     """
 
     name: str
@@ -107,6 +112,7 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     scale: float = 1.0
     missing: bool = False
     date: DateOrder | None = None
+    language: str = ""
 
     @cached_property
     def indices(self) -> dict[str, int]:
@@ -172,6 +178,7 @@ def check_columns(columns: Sequence[Column]) -> None:
             "dtype": column.kind != "array" or column.dtype in ("uint8", "int32", "float32"),
             "mean or scale": math.isfinite(column.mean) and 0 < column.scale < math.inf,
             "date": not column.date or column.kind == "number",
+            "language": not column.language or LANGUAGE_NAME.fullmatch(column.language),
             "names": len(set(column.names)) == len(column.names),
         }
         for field, valid in requirements.items():

@@ -153,6 +153,12 @@ def _match(source: str, present: Sequence[Column], wanted: Sequence[Column], rep
                 expected=f"{_form(column)}, as in the other data",
                 remedy=remedy,
             )
+        if found.language and column.language and found.language != column.language:
+            raise InvalidDataError(
+                f"column {found.name!r} of {source} is in {found.language}",
+                expected=f"{column.language}, as in the other data",
+                remedy="train one model for each direction",
+            )
         if found.name != column.name:
             report(f"{source}: using column {found.name!r} as {column.name!r}")
         matched.append(found)
@@ -189,6 +195,7 @@ def _merge(versions: Sequence[Column]) -> Column:
         first,
         names=distinct_names(chain.from_iterable(each.names for each in versions)),
         shape=shape,
+        language=max(each.language for each in versions),
         dtype=first.dtype if all(each.dtype == first.dtype for each in versions) else "float32",
         missing=any(each.missing for each in versions),
     )

@@ -40,6 +40,7 @@ MODULES = {
         "onnx",
         "pandas",
         "peft",
+        "sacrebleu",
         "scipy",
         "sentencepiece",
         "sklearn",

@@ -10,7 +10,7 @@ work on the columns of many rows at once; see the package `batches`.
 2. `profile` summarizes each column. From that and from their `column_names`, `column_roles` and `labels` infer what the
    columns mean. `bookkeeping` recognizes IDs and timestamps, and `column_checks` refuses a doubtful guess.
    `row_flags` finds rows that are marked as unfit, `pixel_scale` chooses the divisor of pixels, and `descriptions`
-   tells the user how each column is read.
+   tells the user how each column is read. `translation` recognizes parallel sentences.
 3. `values` and `conversations` convert the cells. Before rows are published, `personal_data` searches them, and
    `photo_metadata` removes positions, names and serial numbers from photos.
 """
@@ -21,7 +21,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from hydra_node.datasets.columns import LabelKind
+from hydra_node.datasets.columns import LANGUAGE_NAME, LabelKind
 from hydra_node.errors import InvalidOptionError
 from hydra_node.system.options import COMMON, NO_FLAG, Flag, Options
 
@@ -53,6 +53,8 @@ class ReadOptions(Options):
     """Column of the other answers of preference pairs."""
     messages: str = ""
     """Column of conversations."""
+    languages: str = ""
+    """Languages SOURCE,TARGET of parallel sentences, or "none". Default: found in the names of the two columns."""
     parts: str = ""
     """Columns START,END that delimit each row's part of a recording, or "none". Default: found by their names."""
     tier: tuple[str, ...] = ()
@@ -97,6 +99,10 @@ class ReadOptions(Options):
             self.label or self.label_kind or self.text or self.image or self.completion or self.messages
         ):
             raise InvalidOptionError("of the options that name columns, --chosen and --rejected allow only --prompt")
+        languages = [each.strip() for each in self.languages.split(",")]
+        are_two = len(languages) == len(set(languages)) == 2 and all(map(LANGUAGE_NAME.fullmatch, languages))
+        if self.languages not in ("", "none") and not are_two:
+            raise InvalidOptionError("invalid --languages", expected="two names or codes, such as Mboshi,fr, or none")
         if self.parts not in ("", "none") and len(set(self.parts.split(","))) != 2:
             raise InvalidOptionError("invalid --parts", expected="two columns, such as start,end, or none")
 

@@ -6,7 +6,7 @@ from itertools import chain
 from hydra_node.datasets import audio
 from hydra_node.datasets.columns import Column, Kind, Role, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, no_effect_error, spell_option, unsupported_task_error
-from hydra_node.datasets.readers import ReadOptions, bookkeeping, labels, row_flags
+from hydra_node.datasets.readers import ReadOptions, bookkeeping, labels, row_flags, translation
 from hydra_node.datasets.readers.profile import ColumnProfile
 
 LABELS = (
@@ -57,6 +57,7 @@ _OTHER_TASKS = {
     "extractive question answering": ({"context", "question", "answers"},),
 }
 _NAME_COLUMNS = "to train one of these on a table, name its columns with --text, --label, --prompt or --completion"
+_NO_TRANSLATION = (*chain(*LABELS, *_COMPLETIONS), *_PROMPTS, *_TEXTS)
 WHOLE_COLUMNS = frozenset(chain(_PROMPTS, _SYSTEM_PROMPTS, _HISTORIES, _TOOLS, *_COMPLETIONS))
 """The names of the columns of prompts, tools and completions, whose nested objects are not flattened into columns."""
 FIND_FILES = "name a folder that holds the table and its files, each under the path or the name that the table gives"
@@ -131,6 +132,9 @@ def _without_audio(
     if not (options.label or options.text or options.image or options.completion or options.messages):
         _refuse_other_tasks(profiles)
     if not (options.label or options.label_kind or options.text or options.image):
+        if not options.messages:
+            has_other_task = _named(profiles, _NO_TRANSLATION) or _of_kind(profiles, "image") or _chats(profiles)
+            options = translation.name_columns(profiles, options, may_guess=not has_other_task)
         roles = _generation(profiles, options)
         if roles:
             return _conversation_context(profiles, roles) | roles
@@ -215,12 +219,17 @@ def source_name(profiles: Profiles, options: ReadOptions, column: Column, *, alo
     Returns:
         The column's name in the table, or "" if none corresponds.
     """
-    named = {"label": options.label, "input": options.text or options.image}
+    named = {"label": options.label, "input": options.text or options.image or options.messages}
+    named |= {"prompt": options.prompt, "completion": options.completion}
+    if column.language and (found_name := translation.find_column(profiles, column, named.get(column.role, ""))):
+        return found_name
     if _of_kind(profiles, "audio") and (column.kind == "audio" or column.role == "completion"):
         named = {"input": _of_kind(profiles, "audio")[0], "completion": options.completion or options.text}
         if column.name in _of_kind(profiles, "audio"):
             del named["input"]
     given = named.get(column.role, "") if alone else ""
+    if column.role in ("prompt", "completion"):
+        given = translation.resolve(profiles, given)
     if given or column.name in profiles:
         return given or column.name
     similar = [name for name in profiles if name.casefold() == column.name.casefold()]

@@ -8,10 +8,11 @@ import typer
 from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.options import reject_conflicts
 from hydra_node.client.client import Client
+from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.jobs.request import JobRequest
 
-_DATA = ("data", "test", "group_by", "label", "text", "tier", "drop", "scale", "personal_data")
+_DATA = ("data", "test", "group_by", *(each.name for each in FlagsOf(ReadOptions).options()))
 _TRAINING = ("model", "epochs", "steps", "batch", "lora", "quick", "seed", "early_stopping", "details")
 _MACHINES = ("card", "weight_bits")
 _TERMS = ("title", "reward", "min_trainers", "min_stake", "duration")

@@ -36,6 +36,7 @@ from hydra_node.datasets.readers import (
     personal_data,
     photo_metadata,
     pixel_scale,
+    translation,
     values,
 )
 from hydra_node.datasets.readers.batches.cells import ABSENT, CellError
@@ -317,7 +318,7 @@ class Table:
         for name, column in columns.items():
             more = f"  and {len(hidden):,} more number columns"
             self.report(more if name in hidden else describe(column, self.profiles[name]))
-        return columns
+        return translation.with_languages(columns, self.options, self.report)
 
     def _check_leaks(self, roles: column_roles.Roles) -> None:
         """Refuse an input of a table that gives the class away, unless it is the only input or `--use` names it."""

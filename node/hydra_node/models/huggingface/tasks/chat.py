@@ -7,6 +7,7 @@ from itertools import takewhile
 from typing import Any, NamedTuple, cast
 
 from hydra_node.datasets.columns import ChatMessage, Column, Role, Row, with_role
+from hydra_node.datasets.languages import instruction
 from hydra_node.models.options import InvalidRequestError
 
 PLAIN_CHAT_TEMPLATE = (
@@ -161,7 +162,7 @@ def to_dialogue(columns: Sequence[Column], row: Row) -> Dialogue:
     """Convert a row of any supported layout, such as Alpaca's or ShareGPT's, to chat messages.
 
     The order is the system prompt, any earlier turns, the row's prompt texts as one user message, and the response. A
-    prompt that the completion repeats is there only once.
+    prompt that the completion repeats is there only once. A translator's message begins with its instruction.
     """
 
     def cells(role: Role, kind: str) -> list[Any]:
@@ -172,7 +173,7 @@ def to_dialogue(columns: Sequence[Column], row: Row) -> Dialogue:
 
     prompt = turns("prompt")
     if questions := cells("prompt", "text"):
-        prompt.append(ChatMessage(role="user", content=_join(questions)))
+        prompt.append(ChatMessage(role="user", content=instruction(columns) + _join(questions)))
 
     completion = turns("completion") or turns("input")
     if response := _join(cells("completion", "text")):
