@@ -15,9 +15,9 @@ KEY = "the-key-of-a-test"
 WITH_KEY = {"Authorization": f"Bearer {KEY}"}
 
 
-def chainless_dashboard(home: Path, reviews: ReviewApi | None = None, rpc: str = "") -> Dashboard:
-    """Return a dashboard that shows `snapshot`, and whose tasks are in `home/tasks`."""
+def chainless_dashboard(home: Path, reviews: ReviewApi | None = None, rpc: str = "", **view) -> Dashboard:
+    """Return a dashboard that shows `snapshot(**view)`, and whose tasks are in `home/tasks`."""
     config = Config(home=home, rpc=rpc)
-    watcher = MagicMock(snapshot=lambda overview: contextlib.nullcontext(snapshot()))
+    watcher = MagicMock(snapshot=lambda overview: contextlib.nullcontext(snapshot(**view)))
     runner = TaskRunner(private_directory(home / "tasks"), config.environment())
     return Dashboard(Client(config), watcher, runner, reviews or ReviewApi({}.get, list, dict), KEY)

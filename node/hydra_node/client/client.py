@@ -35,13 +35,16 @@ if TYPE_CHECKING:
     from hydra_node.client.submissions import Submission
     from hydra_node.client.volunteer import Volunteer
     from hydra_node.compute.engine.workload import TrainingWorkload
+    from hydra_node.datasets.columns import ChatMessage
     from hydra_node.datasets.readers import ReadOptions
     from hydra_node.devnet.network import Devnet
     from hydra_node.escrow.listing import JobListing
+    from hydra_node.evaluation.answer_options import MetricChoice
     from hydra_node.evaluation.results import Outcome
     from hydra_node.funds.account import Balance, Transaction
     from hydra_node.jobs.request import JobRequest
     from hydra_node.machine.diagnostics import Finding
+    from hydra_node.models.huggingface.generation import Answer
     from hydra_node.networks.computers import Computer
 
 RoleName = Literal["trainer", "validator"]
@@ -327,8 +330,15 @@ class Client:
         return Job(self.session, number)
 
     def _evaluate_as_requested(self, model: int | Path, request: JobRequest) -> None:
-        if request.test is not None:
-            self.evaluate(model, test=request.test, group_by=request.group_by, columns=request.test_columns)
+        if request.test is None:
+            return
+        from hydra_node.evaluation.answer_options import AnswerOptions
+        from hydra_node.jobs.evaluate import evaluate_models
+
+        start = Path(str(request.model)).expanduser()
+        base = start if any(start.glob("model*.safetensors")) else None
+        test = request.test, request.group_by, request.test_columns
+        evaluate_models(self.session, [model], *test, answering=AnswerOptions(), base=base)
 
     def job(self, number: int) -> Job:
         """Return a handle for the training job with this number, whoever created it. Raises NoSuchJobError."""
@@ -347,34 +357,70 @@ class Client:
         test: Source | None = None,
         group_by: Sequence[str] = (),
         columns: ReadOptions | None = None,
+        answers: str | Path | None = None,
+        metric: MetricChoice = "auto",
+        max_tokens: int | None = None,
     ) -> list[Outcome]:
         """Run models on the same test rows, on this machine, and return each one's results by class and group.
 
+        A language model also answers the rows' prompts, and `Outcome.answers` has the scores of what it writes.
         The dashboard and later model cards show the latest results. This needs no password.
 
         Args:
-            *models: Finished jobs or exported folders. Each further one is compared with the first by a paired test.
-                A single job is compared with its baseline.
+            *models: Finished jobs, exports, folders of transformers models, or names on the Hugging Face Hub. Each
+                further one is compared with the first by a paired test. A single job is compared with its baseline,
+                and a single exported language model with its base model, if this machine has that.
             test: Labeled rows with the training data's columns. Default: the rows that the last job has held out.
             group_by: Columns of `test` by whose values the results are divided.
             columns: How to read `test`, if its columns have other names than in training.
+            answers: A .csv or .jsonl file to create, with each answer of the language models.
+            metric: How to score those answers: "chrf", "exact", "number" for their final numbers, or "none" to write
+                no answers. By default, the references decide.
+            max_tokens: The most tokens in an answer. Default: half as many again as the longest reference has.
 
         Raises:
             NoModelError: A job has no audited model, or none yet.
             InvalidDataError: The test set does not fit a job's training data.
         """
-        from hydra_node.client.jobs import Job
         from hydra_node.datasets.readers import ReadOptions
+        from hydra_node.evaluation.answer_options import AnswerOptions
         from hydra_node.jobs.evaluate import evaluate_models
+        from hydra_node.jobs.named_models import parse_model_name
 
-        named: list[int | Path] = []
-        for each in models:
-            require_type("a model", each, Job | int | str | Path)
-            if isinstance(each, str | Path):
-                named.append(Path(each).expanduser())
-            else:
-                named.append(each.number if isinstance(each, Job) else int(each))
-        return evaluate_models(self.session, named, test, group_by, columns or ReadOptions())
+        named = [parse_model_name(_without_handle(each)) for each in models]
+        file = None if answers is None else Path(answers).expanduser()
+        answering = AnswerOptions(answers=file, metric=metric, max_tokens=max_tokens)
+        return evaluate_models(self.session, named, test, group_by, columns or ReadOptions(), answering=answering)
+
+    def answer(
+        self,
+        model: Job | int | str | Path,
+        chats: Sequence[str | Sequence[ChatMessage]],
+        *,
+        max_tokens: int = 256,
+        temperature: float = 0.0,
+        seed: int = 0,
+    ) -> list[Answer]:
+        """Let a language model answer many chats on this machine, in batches, on a GPU if `device` allows one.
+
+        Args:
+            model: A finished job, an export, the folder of a transformers model, or a name on the Hugging Face Hub.
+            chats: For each answer, a user's text, or a list of messages with a "role" and a "content".
+            max_tokens: The most tokens in an answer.
+            temperature: 0 takes the most likely token each time. Above that, tokens are sampled.
+            seed: Determines the samples.
+
+        Returns:
+            For each chat, the answer's `text`, its number of `tokens`, and whether it `is_complete` or was cut off.
+
+        Raises:
+            UnsupportedModelError: The model cannot be found or run, or is no language model.
+        """
+        from hydra_node.jobs.answering import answer_chats
+
+        require_type("chats", chats, list | tuple)
+        named = _without_handle(model)
+        return answer_chats(self.session, named, chats, max_tokens=max_tokens, temperature=temperature, seed=seed)
 
     def transcribe(
         self,
@@ -565,3 +611,10 @@ class Client:
         from hydra_node.networks import membership
 
         membership.require_permission_to_sponsor(self.session)
+
+
+def _without_handle(model: Job | int | str | Path) -> int | str | Path:
+    from hydra_node.client.jobs import Job
+
+    require_type("a model", model, Job | int | str | Path)
+    return model.number if isinstance(model, Job) else model

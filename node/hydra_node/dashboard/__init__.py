@@ -12,4 +12,5 @@ Start at `server`, which has the HTTP routes and runs the dashboard. `launcher` 
 - What the page does: `commands` take a moment, and run within a request. `actions` can take hours, so each is saved
   with its files as one of the `tasks`, and runs in a `worker` process that is started again after an interruption.
   `upkeep` looks after the tasks, and deletes the `copies` of items that somebody has withdrawn.
+  `chat` streams the answers of a language model, which `chat_worker` holds.
 """

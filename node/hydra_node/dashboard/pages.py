@@ -31,6 +31,7 @@ from hydra_node.dashboard.copies import selection_digest
 from hydra_node.dashboard.tasks import SavedTask, TaskState, TaskStatus
 from hydra_node.dashboard.view import ChainView
 from hydra_node.dashboard.wording import without_flags
+from hydra_node.datasets import languages
 from hydra_node.datasets.columns import with_role
 from hydra_node.errors import printable
 from hydra_node.evaluation.results import Outcome
@@ -38,7 +39,7 @@ from hydra_node.events import Plan
 from hydra_node.jobs.planning.choices import quick_and_overnight
 from hydra_node.jobs.records import load_record
 from hydra_node.models.exported.script import script_placeholders
-from hydra_node.models.recipe import RECIPE_FILE, NetworkRecipe
+from hydra_node.models.recipe import RECIPE_FILE, NetworkRecipe, TransformersRecipe, is_language_model
 from hydra_node.networks.computers import Computer, ComputerState
 from hydra_node.protocol.campaigns.budget_queue import intake_of
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
@@ -198,11 +199,18 @@ def model_inputs(export: Path) -> dict[str, Any]:
 
     Returns:
         Under `inputs`, the placeholders of the arguments of its `predict.py`, such as TEXT or RECORDING. Under
-        `input_columns`, the columns of a row if the model takes a table.
+        `input_columns`, the columns of a row if the model takes a table. Under `is_chat`, whether it is a language
+        model, and under `direction`, that of a translator.
     """
     inputs = script_placeholders(export)
     recipe = load_record(export / RECIPE_FILE, NetworkRecipe) if inputs == ["ROWS.csv"] else None
-    return {"inputs": inputs, "input_columns": with_role(recipe.columns, "input") if recipe else []}
+    text_model = load_record(export / RECIPE_FILE, TransformersRecipe) if inputs == ["TEXT"] else None
+    return {
+        "inputs": inputs,
+        "input_columns": with_role(recipe.columns, "input") if recipe else [],
+        "is_chat": is_language_model(text_model),
+        "direction": languages.direction(text_model.columns) if text_model else "",
+    }
 
 
 def describe_choices(

@@ -26,6 +26,7 @@ from hydra_node.client.client import Client
 from hydra_node.collection.folder import Collection
 from hydra_node.dashboard import commands, pages
 from hydra_node.dashboard.actions import CreateCampaign, ExportDataset, PageAction, ReopenCollection
+from hydra_node.dashboard.chat import ChatApi
 from hydra_node.dashboard.collections import describe_changes
 from hydra_node.dashboard.group import describe_group
 from hydra_node.dashboard.reviews import ReviewApi
@@ -87,6 +88,7 @@ class Dashboard(WebServer):
         self._runner = runner
         self._key = key.encode()
         self._client_in_use = asyncio.Lock()  # neither the client nor the network is thread-safe
+        chat = ChatApi(runner)
         routes = [
             web.get("/jobs", self._page),
             web.get("/jobs/{job:[0-9]{1,18}}", self._page),
@@ -97,11 +99,13 @@ class Dashboard(WebServer):
             web.post("/tasks/{task}/cancel", self._cancel_task),
             web.delete("/tasks/{task}", self._delete_task),
             web.get("/downloads/{task}/{ticket}", self._download),
+            *chat.routes(),
             *reviews.routes(),
             *SentenceApi(client, runner.expire).routes(),
             *TranscriptApi(client, self._own_collection, reviews.names, runner.expire).routes(),
         ]
         super().__init__(_STATIC, _HEADERS, routes, self._require_key, identify=self._identify_caller)
+        self._app.on_shutdown.append(chat.on_shutdown)
 
     def _own_collection(self, campaign: int) -> Collection | None:
         collections = own_collections(self._client.config.home, self._client.session.host_key)

@@ -152,7 +152,8 @@ class TaskRunner:
 
     def __init__(self, folder: Path, settings: Mapping[str, str]) -> None:
         self.folder = folder
-        self.workers = Workers("hydra_node.dashboard.worker", ChainMap(dict(settings), os.environ))
+        self.environment = ChainMap(dict(settings), os.environ)
+        self.workers = Workers("hydra_node.dashboard.worker", self.environment)
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:

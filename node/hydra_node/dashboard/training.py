@@ -322,6 +322,7 @@ def describe_outcome(outcome: Outcome | None) -> dict[str, Any] | None:
     fields = msgspec.structs.asdict(outcome) | {
         "sections": [section._asdict() for section in outcome_text.sections(outcome)],
         "min_rows": MIN_ROWS,
+        "answers": describe_outcome(outcome.answers),
         "verdicts": dict(Counter(str(each.change.verdict) for each in outcome.slices if each.change)),
     }
     del fields["slices"]

@@ -88,9 +88,9 @@ def _keeping_roles(columns: Sequence[Column], options: ReadOptions) -> ReadOptio
         named = {}
     scale = next((each.scale for each in inputs if each.kind == "array" and each.scale != 1), None)
     cells = [each.name for each in inputs if named and each.kind in ("number", "category")]
-    if named and not options.languages:
+    if named and not options.translate:
         sides = [each.language for role in ("prompt", "completion") for each in kept if each.role == role]
-        named["languages"] = ",".join(sides) if len(sides) == 2 and all(sides) else "none"
+        named["translate"] = ",".join(sides) if len(sides) == 2 and all(sides) else "none"
     named |= {"parts": "", "keep_silent": True, "keep_marks": True}
     return replace(options, scale=options.scale or scale, use=(*options.use, *cells), **named)
 

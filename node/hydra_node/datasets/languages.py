@@ -40,7 +40,9 @@ def _tables() -> tuple[dict[str, str], dict[str, str]]:
     import babel.core  # most data has no need of its tables
 
     by_code = {code.lower(): name for code, name in babel.Locale("en").languages.items()}
-    aliases = {alias: by_code[code] for alias, code in babel.core.get_global("language_aliases").items() if code in by_code}
+    aliases = {
+        alias: by_code[code] for alias, code in babel.core.get_global("language_aliases").items() if code in by_code
+    }
     by_name = {name.casefold().replace("-", " "): name for name in by_code.values()}
     return aliases | by_code, by_name | {name: by_code[code] for name, code in _OTHER_NAMES.items()}
 

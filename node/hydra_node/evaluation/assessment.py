@@ -170,6 +170,9 @@ def _find_caveats(validation: Validation, trained: Sequence[Prediction], exporte
     `trained` holds the trained model's predictions, and `exported` is the score of the model that the user gets.
     """
     caveats = [validation.caveat] if validation.caveat else []
+    written = [each for each in trained[:EXAMPLES] if each.prompt and each.truth.strip()]
+    if blank := sum(not each.answer.strip() for each in written):
+        caveats.append(f"the trained model's answer is blank in {blank} of {len(written)} examples")
     if len(trained) < _FEW_ROWS:
         caveats.append("so few held-out rows say little about the trained model; more data would help")
     baseline = validation.baseline

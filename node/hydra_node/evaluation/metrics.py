@@ -12,7 +12,7 @@ from hydra_node.system.terminal import format_number
 class Metric(StrEnum):
     """The metric by which a model is scored, such as accuracy or character error.
 
-    Each is computed from a sum over the rows, divided by another such sum; see `Prediction`.
+    Each but chrF is computed from a sum over the rows, divided by another such sum; see `Prediction`.
     """
 
     ACCURACY = "accuracy"
@@ -21,6 +21,12 @@ class Metric(StrEnum):
     """For regression, in the unit of the label."""
     BITS_PER_BYTE = "bits per byte"
     """For language models. Unlike the loss per token, it can be compared between models with different tokenizers."""
+    CHRF = "chrF"
+    """For a language model's translations: sacrebleu's F-score of character n-grams, from 0 to 100. See `chrf`."""
+    EXACT_MATCH = "exact match"
+    """For a language model's short answers: the share that equal the reference, apart from case and outer marks."""
+    NUMBER_MATCH = "exact match of final numbers"
+    """For a language model's calculations: the share of the answers that end with the reference's number."""
     CHARACTER_ERROR = "character error"
     """For transcription: the substituted, missing and inserted characters for each one of the true transcripts."""
     WORD_ERROR = "word error"
@@ -34,19 +40,28 @@ class Metric(StrEnum):
     @property
     def sign(self) -> int:
         """1 if a higher value of the metric is better, as for accuracy, and -1 if a lower one is, as for errors."""
-        return 1 if self is Metric.ACCURACY else -1
+        return 1 if self.counts_correct or self is Metric.CHRF else -1
+
+    @property
+    def counts_correct(self) -> bool:
+        """Whether the metric is the share of the answers that are right."""
+        return self in (Metric.ACCURACY, Metric.EXACT_MATCH, Metric.NUMBER_MATCH)
 
     @property
     def is_percentage(self) -> bool:
         """Whether people read the metric in percent."""
-        return self in (Metric.ACCURACY, Metric.CHARACTER_ERROR, Metric.WORD_ERROR)
+        return self.counts_correct or self in (Metric.CHARACTER_ERROR, Metric.WORD_ERROR)
 
     def format_value(self, value: float) -> str:
         """Format a value of the metric for display, such as `84.2%`."""
+        if self is Metric.CHRF:
+            return f"{value:.1f}"
         return f"{value:.1%}" if self.is_percentage else format_number(value)
 
     def format_difference(self, difference: float) -> str:
         """Format the difference between two values for display, such as `+3.1 points`."""
+        if self is Metric.CHRF:
+            return f"{difference:+.1f}"
         return f"{100 * difference:+.1f} points" if self.is_percentage else format_number(difference, sign="+")
 
 
@@ -136,6 +151,8 @@ class Change(msgspec.Struct, frozen=True):
     def format(self, metric: Metric) -> str:
         """Format the difference with its interval for display, such as `+3.1 points, give or take 4.0 points`."""
         text = metric.format_difference(self.difference)
+        if not metric.is_percentage:
+            text += f" {metric}" if metric in (Metric.BITS_PER_BYTE, Metric.CHRF) else f" in {metric}"
         if self.margin is None:
             return text
         return f"{text}, give or take {metric.format_difference(self.margin).removeprefix('+')}"

@@ -38,7 +38,16 @@ def sections(outcome: Outcome) -> list[Section]:
 
 
 def headline(outcome: Outcome) -> str:
-    """Return the first lines of a report on a test set: the model's overall score, and any warnings."""
+    """Return the first lines of a report on a test set: the model's overall scores, and any warnings."""
+    return "\n".join(map(_headline, _parts(outcome)))
+
+
+def _parts(outcome: Outcome) -> list[Outcome]:
+    """Return the results for each metric. Those of a language model's answers come last, as the conclusion."""
+    return [outcome, outcome.answers] if outcome.answers else [outcome]
+
+
+def _headline(outcome: Outcome) -> str:
     overall = f"{outcome.model} on {outcome.test}: {outcome.metric} {outcome.overall.score.format(outcome.metric)}"
     if outcome.overall.words:
         overall = f"{outcome.model} on {outcome.test}: {describe_speech(outcome.overall.score, outcome.overall.words)}"
@@ -49,10 +58,14 @@ def headline(outcome: Outcome) -> str:
 
 def format_for_terminal(outcome: Outcome) -> str:
     """Format a model's results on a test set as plain text: the overall score, tables by group, and findings."""
+    return "\n\n".join(map(_for_terminal, _parts(outcome)))
+
+
+def _for_terminal(outcome: Outcome) -> str:
     tables = [_cells(outcome, section) for section in sections(outcome)]
     widths = [max(map(len, column)) for column in zip(*(row for table in tables for row in table), strict=True)]
     aligned = ["\n".join(_align(row, widths) for row in table) for table in tables]
-    return "\n\n".join([headline(outcome), *aligned, "\n".join(_findings(outcome))]).strip()
+    return "\n\n".join([_headline(outcome), *aligned, "\n".join(_findings(outcome))]).strip()
 
 
 def format_for_card(outcome: Outcome | None) -> str:
@@ -62,18 +75,25 @@ def format_for_card(outcome: Outcome | None) -> str:
     """
     if outcome is None:
         return ""
+    lines = ["", "## Results by group", "Measured on a test set that is not part of the job, with 95% intervals."]
+    return "\n".join([*lines, *(line for part in _parts(outcome) for line in _for_card(part))]) + "\n"
+
+
+def _for_card(outcome: Outcome) -> list[str]:
     public = [each for each in outcome.slices if each.kind is SliceKind.CLASS or each.rows >= MIN_ROWS]
     hidden = len(outcome.slices) - len(public)
     outcome = replace(outcome, slices=public)
-    lines = ["", "## Results by group", "Measured on a test set that is not part of the job, with 95% intervals.", ""]
-    lines += [f"- {markdown_cell(each, limit=None)}" for each in (*headline(outcome).splitlines(), *_findings(outcome))]
+    lines = [""]
+    lines += [
+        f"- {markdown_cell(each, limit=None)}" for each in (*_headline(outcome).splitlines(), *_findings(outcome))
+    ]
     for section in sections(outcome):
         header, *rows = _cells(outcome, section)
         lines.append("")
         lines += [f"| {' | '.join(map(markdown_cell, row))} |" for row in (header, ["---"] * len(header), *rows)]
     if hidden:
         lines += ["", f"Groups left out for privacy: {hidden:,} with fewer than {MIN_ROWS} rows."]
-    return "\n".join(lines) + "\n"
+    return lines
 
 
 def _findings(outcome: Outcome) -> list[str]:

@@ -14,7 +14,7 @@ import torch
 from torch import Tensor, nn
 
 from hydra_node.compute.data.feeds import Feed
-from hydra_node.datasets import audio
+from hydra_node.datasets import audio, languages
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.evaluation.metrics import UNSCORED, Metric, Prediction, predict_label
@@ -23,8 +23,9 @@ from hydra_node.models import builtin
 from hydra_node.models.draft import IGNORE_INDEX
 from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel
 from hydra_node.models.exported.ngrams import MAX_NGRAM_CHARACTERS
+from hydra_node.models.huggingface.chat_layout import words_of_user
 from hydra_node.models.options import TrainingOptions
-from hydra_node.models.recipe import NetworkRecipe, Task, TransformersRecipe
+from hydra_node.models.recipe import NetworkRecipe, PromptFormat, Task, TransformersRecipe
 from hydra_node.models.speech import recognizers
 
 _BATCH_ROWS = 64
@@ -292,10 +293,16 @@ class ModelRunner:
             do_sample=False,
         )
         return scored._replace(
-            prompt=self._decode(tokens[:start]),
+            prompt=self._words_of_user(tokens[:start]),
             answer=self._decode(written[0, start:].tolist()),
             truth=self._decode(tokens[start:length]),
         )
+
+    def _words_of_user(self, prompt: list[int]) -> str:
+        """Return the user's last message in a prompt, without what the chat template and a translator's job add."""
+        is_chat = self.preprocessor.prompt_format is PromptFormat.CHAT
+        text = words_of_user(self.preprocessor.processor, prompt) if is_chat else self._decode(prompt)
+        return text.lstrip().removeprefix(languages.instruction(self.preprocessor.columns))
 
     def _decode(self, tokens: list[int]) -> str:
         tokenizer = self.preprocessor.processor

@@ -255,6 +255,8 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
         worst: The weakest slice that has at least 10 rows.
         confusion: For a classifier, which classes it mistakes for which, as `classes` and `counts`.
         warnings: What limits these results, such as test rows that were also trained on.
+        answers: For a language model, the same results for the answers that it has written, with the `metric` "chrF",
+            "exact match" or "exact match of final numbers". None if it has written none.
     """
 
     job: int | None
@@ -269,3 +271,4 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     worst: Slice | None = None
     confusion: Confusion | None = None
     warnings: list[str] = []
+    answers: Outcome | None = None

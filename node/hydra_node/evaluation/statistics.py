@@ -43,7 +43,7 @@ def estimate(metric: Metric, predictions: Sequence[Prediction], *, variance_fact
         predictions: One for each row, all with a size above 0.
         variance_factor: How many times larger the score's variance is than it would be with independent rows.
     """
-    values = _linearize(predictions)
+    values = _linearize(metric, predictions)
     rows = len(values)
     mean = float(values.mean())
     if _counts_correct_rows(metric, predictions):
@@ -57,7 +57,8 @@ def estimate(metric: Metric, predictions: Sequence[Prediction], *, variance_fact
     # A sponsor's own loss may be negative. No other metric can be.
     may_be_negative = metric is Metric.LOSS and any(each.total < 0 for each in predictions)
     low = mean - margin if may_be_negative else max(0.0, mean - margin)
-    return Estimate(root(mean), root(low), root(mean + margin), rows)
+    high = min(100.0, mean + margin) if metric is Metric.CHRF else mean + margin
+    return Estimate(root(mean), root(low), root(high), rows)
 
 
 def compare(
@@ -70,7 +71,7 @@ def compare(
     The `variance_factor` makes the test stricter, as in `estimate`.
     """
     score, before = estimate(metric, predictions), estimate(metric, reference)
-    differences = _linearize(predictions) - _linearize(reference)
+    differences = _linearize(metric, predictions) - _linearize(metric, reference)
     rows = len(differences)
     changed = int(np.count_nonzero(differences))
     margin = None
@@ -172,11 +173,15 @@ def score_slices(
 
 def _counts_correct_rows(metric: Metric, predictions: Sequence[Prediction]) -> bool:
     """Return whether each row is simply right or wrong. A sponsor's own module may count correct tokens instead."""
-    return metric is Metric.ACCURACY and all(each.size == 1 and each.total in (0, 1) for each in predictions)
+    return metric.counts_correct and all(each.size == 1 and each.total in (0, 1) for each in predictions)
 
 
-def _linearize(predictions: Sequence[Prediction]) -> NDArray[np.float64]:
+def _linearize(metric: Metric, predictions: Sequence[Prediction]) -> NDArray[np.float64]:
     """Return values whose mean and standard error are those of `sum(total) / sum(size)`, by the delta method."""
+    if metric is Metric.CHRF:
+        from hydra_node.evaluation import chrf  # only answers need sacrebleu
+
+        return chrf.pseudo_values(predictions)
     totals = np.array([each.total for each in predictions], np.float64)
     sizes = np.array([each.size for each in predictions], np.float64)
     if (sizes == 1).all():

@@ -185,7 +185,8 @@ def describe_examples(assessment: Assessment | None) -> list[str]:
         texts = {"prompt": example.prompt} if example.prompt else {}
         texts |= {"data": example.truth, "untrained": example.untrained, "trained": example.trained}
         lines += [
-            f"  {name + ':':<11}{preview_text(text.strip(), _EXAMPLE_CHARACTERS)}" for name, text in texts.items()
+            f"  {name + ':':<11}{preview_text(text.strip(), _EXAMPLE_CHARACTERS) or '(blank)'}"
+            for name, text in texts.items()
         ]
     return lines
 

@@ -163,7 +163,7 @@ class ExportCandidates:
             _log.warning("the export lacks the n-grams of its transcripts, and so makes more errors: %s", error)
             return []
 
-    @property
+    @cached_property
     def chosen_recipe(self) -> Recipe:
         """The description of the model to export. It differs from the job's if a published model has won."""
         if self.exports_baseline and self._free_model:

@@ -32,7 +32,8 @@ from hydra_node.models.exported import data_terms
 from hydra_node.models.exported.baseline_model import BaselineModel
 from hydra_node.models.exported.script import SCRIPT_FILE, script_command, write_script
 from hydra_node.models.exported.weights import write_description
-from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe
+from hydra_node.models.huggingface.modelfile import write_modelfile
+from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe, is_language_model
 from hydra_node.protocol import settlements
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
@@ -86,7 +87,6 @@ def write_folder(candidates: ExportCandidates, folder: Path, outcome: Outcome | 
     """
     trained = candidates.trained
     recipe = candidates.chosen_recipe
-    card = _card(candidates, outcome)
     shutil.move(candidates.chosen_folder, folder)
     baseline_model = BaselineModel.read(folder)
     write_script(folder, recipe, baseline_model.method if baseline_model else None)
@@ -95,7 +95,9 @@ def write_folder(candidates: ExportCandidates, folder: Path, outcome: Outcome | 
 
         write_description(folder, recipe)
         write_onnx(folder, recipe)
-    (folder / CARD_FILE).write_bytes(card)
+    if is_language_model(recipe) and trained.is_own:  # a stranger's chat template is not run
+        write_modelfile(folder, recipe)
+    (folder / CARD_FILE).write_bytes(_card(candidates, outcome, folder))
     data_terms.save(folder, trained.spec.provenance.data_terms)
     if trained.metrics:
         assessment = public_assessment(candidates)
@@ -128,12 +130,13 @@ def public_assessment(candidates: ExportCandidates) -> Assessment | None:
     return msgspec.structs.replace(assessment, examples=[])
 
 
-def _card(candidates: ExportCandidates, outcome: Outcome | None) -> bytes:
+def _card(candidates: ExportCandidates, outcome: Outcome | None, folder: Path) -> bytes:
     if outcome and outcome.metric is Metric.CHARACTER_ERROR:
         outcome = speakers.rename_in_outcome(outcome, candidates.pseudonyms.conceal)
     test_results = outcome_text.format_for_card(outcome)
     assessment = public_assessment(candidates)
-    return render_card(candidates.trained, candidates.chosen_recipe, assessment, test_results=test_results).encode()
+    recipe = candidates.chosen_recipe
+    return render_card(candidates.trained, recipe, assessment, test_results=test_results, folder=folder).encode()
 
 
 def describe_export(trained: TrainedModel, assessment: Assessment | None, path: Path, *further: str) -> ModelExported:
@@ -231,7 +234,7 @@ def rewrite_card(home: Path, ipfs: Blocks, trained: TrainedModel, exported: Mode
             remedy = f"run: hydra-node job export {trained.job_id} --out FOLDER"
             raise HydraError("the comparison with the baseline now chooses the other model", remedy=remedy)
         with atomic_write(Path(exported.file) / CARD_FILE) as file:
-            file.write(_card(candidates, load_outcome(home, candidates)))
+            file.write(_card(candidates, load_outcome(home, candidates), Path(exported.file)))
 
 
 def load_into(session: Session, number: int, model: nn.Module) -> None:

@@ -2,9 +2,10 @@
 
 import json
 from collections.abc import Sequence
+from pathlib import Path
 
 from hydra_node.compute.spec import describe_model, job_title
-from hydra_node.datasets import columns
+from hydra_node.datasets import columns, languages
 from hydra_node.datasets.exporting import licenses
 from hydra_node.datasets.exporting.card import describe_consent, escape_markdown
 from hydra_node.datasets.lineage import Lineage, describe_license
@@ -15,7 +16,16 @@ from hydra_node.jobs.trained_model import TrainedModel
 from hydra_node.models.exported.baseline_model import BaselineMethod
 from hydra_node.models.exported.prediction_code import describe_usage, prediction_code
 from hydra_node.models.exported.script import SCRIPT_FILE
-from hydra_node.models.recipe import WEIGHTS_FILE, ModuleRecipe, NetworkRecipe, Recipe, TransformersRecipe
+from hydra_node.models.huggingface.modelfile import describe_runtimes
+from hydra_node.models.recipe import (
+    WEIGHTS_FILE,
+    ModuleRecipe,
+    NetworkRecipe,
+    PromptFormat,
+    Recipe,
+    TransformersRecipe,
+    is_language_model,
+)
 from hydra_node.protocol.jobs.certified_head import Certification
 from hydra_node.system.terminal import pluralize
 
@@ -23,7 +33,7 @@ _CARD = """\
 ---
 tags: [hydra]
 {header}---
-# Model of {origin}
+# {title}
 {facts}
 {consent}
 ## Metrics
@@ -34,7 +44,7 @@ tags: [hydra]
 
 ## Usage
 {usage}"""
-_FACTS_OF_THE_DATA = ("Dataset CID", "Dataset license", "Input columns", "Predicted column")
+_FACTS_OF_THE_DATA = ("Origin", "Dataset CID", "Dataset license", "Input columns", "Predicted column")
 
 
 def _metrics_section(trained: TrainedModel, assessment: Assessment | None) -> str:
@@ -51,7 +61,32 @@ def _metrics_section(trained: TrainedModel, assessment: Assessment | None) -> st
     return "\n".join([*lines, "", markdown_table(trained.curve, marked)])
 
 
-def _usage(recipe: Recipe, baseline_method: BaselineMethod | None) -> str:
+def _title(trained: TrainedModel, recipe: Recipe, *, is_trained: bool) -> str:
+    """Return the sponsor's title or else, for a trained model, its base with what it has learned."""
+    origin = trained.spec.provenance
+    if origin.title or not (is_trained and origin.model and isinstance(recipe, TransformersRecipe)):
+        return job_title(trained.spec) if origin.title or is_trained else f"Baseline of {job_title(trained.spec)}"
+    direction = languages.direction(recipe.columns)
+    purpose = f"to translate {direction}" if direction else f"for {recipe.task.traits.pipeline.replace('-', ' ')}"
+    if recipe.prompt_format is PromptFormat.CHAT and not direction:
+        purpose = "for chat"
+    return f"{origin.model.rpartition('/')[2]}, fine-tuned {purpose}"
+
+
+def _weight_type(recipe: Recipe, folder: Path | None) -> str:
+    """Return the type of an export's weights, as its config states it."""
+    if isinstance(recipe, TransformersRecipe) and recipe.ctc:
+        return "float16"
+    config = folder / "config.json" if folder else None
+    return str(json.loads(config.read_bytes()).get("dtype") or "float32") if config and config.is_file() else "float32"
+
+
+def _usage(recipe: Recipe, baseline_method: BaselineMethod | None, folder: Path | None) -> str:
+    if is_language_model(recipe):
+        chat = f"To chat with the model in a shell, run `python {SCRIPT_FILE} --chat`, which holds the code below.\n"
+        return (
+            f"{chat}{describe_runtimes(folder, recipe) if folder else ''}\n### transformers\n{describe_usage(recipe)}"
+        )
     from_a_shell = f"To try the model from a shell, run `python {SCRIPT_FILE}`, which holds the code below.\n\n"
     if isinstance(recipe, TransformersRecipe) and not baseline_method:
         return from_a_shell + describe_usage(recipe)
@@ -109,6 +144,7 @@ def render_card(
     assessment: Assessment | None = None,
     *,
     test_results: str = "",
+    folder: Path | None = None,
 ) -> str:
     """Return a model card in Markdown.
 
@@ -117,19 +153,18 @@ def render_card(
         recipe: The job's recipe.
         assessment: The checkpoint's comparison with the baseline. If that is exported, the card describes the baseline.
         test_results: A further section, from `outcome_text.format_for_card`.
+        folder: The export, whose files show the type of its weights and whether Ollama can run it.
     """
     spec = trained.spec
     origin = spec.provenance
     header = licenses.model_header(origin.model_license, origin.data_terms)
     header["base_model"] = origin.model if origin.revision else ""
-    weights = "float32"
     if isinstance(recipe, TransformersRecipe):
         header |= {"library_name": "transformers", "pipeline_tag": recipe.task.traits.pipeline}
-        weights = "float16" if recipe.ctc else "16 bits" if recipe.merges_into_16_bits else weights
     facts = {
-        "Title": job_title(spec),
+        "Origin": f"Hydra job {trained.job_id}" if trained.job_id else "a local run of Hydra",
         "Model": describe_model(spec),
-        "Weights": weights,
+        "Weights": _weight_type(recipe, folder),
         "Base model": origin.model,
         "Base model revision": origin.revision,
         "Base model license": (origin.model_license or "unknown") if origin.model else "",
@@ -169,11 +204,11 @@ def render_card(
         facts["Checkpoint"] = "before training, which has made the model worse"
     return _CARD.format(
         header="".join(f"{key}: {json.dumps(value)}\n" for key, value in header.items() if value),
-        origin=f"Hydra job {trained.job_id}" if trained.job_id else "a local Hydra run",
+        title=escape_markdown(_title(trained, recipe, is_trained=not (assessment and assessment.exports_baseline))),
         facts="\n".join(f"- {name}: {escape_markdown(str(value))}" for name, value in facts.items() if value),
         consent=describe_consent(origin.data_terms),
         metrics=_metrics_section(trained, assessment),
         test_results=test_results,
         verification=verification,
-        usage=_usage(recipe, baseline_method),
+        usage=_usage(recipe, baseline_method, folder),
     )

@@ -5,7 +5,7 @@ model class. This module imports no torch, so that commands can use its names wi
 """
 
 from enum import StrEnum
-from typing import Annotated, Literal, NamedTuple, Self
+from typing import Annotated, Literal, NamedTuple, Self, TypeGuard
 
 import msgspec
 
@@ -291,6 +291,11 @@ class ModuleRecipe(msgspec.Struct, frozen=True, tag="module"):
 
 
 Recipe = TransformersRecipe | NetworkRecipe | ModuleRecipe
+
+
+def is_language_model(recipe: Recipe | None) -> TypeGuard[TransformersRecipe]:
+    """Return whether a recipe is that of a model which continues texts or answers chats."""
+    return isinstance(recipe, TransformersRecipe) and recipe.task.traits.model_kind == "CAUSAL_LM"
 
 
 def decode_recipe(document: bytes) -> Recipe:

@@ -1,5 +1,7 @@
 """Answers that are written in batches are those that transformers writes for one chat at a time."""
 
+import io
+
 import pytest
 import torch
 import transformers
@@ -70,3 +72,19 @@ def test_the_setting_decides_which_cards_write(device, cards, monkeypatch):
 def test_an_encoder_is_refused(tmp_path):
     with pytest.raises(HydraError, match="encoder model"):
         generate_answers(save_model("bert", tmp_path), ["a"])
+
+
+def test_a_chat_streams_its_answers_and_remembers_the_turns_that_fit(llama, monkeypatch, capsys):
+    chatbot = generation.Writer.load(llama).chatbot
+    chatbot.model.generation_config.update(max_new_tokens=5, max_length=None)
+    pieces = []
+    answer = chatbot.predict("a", pieces.append)
+    assert "".join(pieces) == answer != ""
+
+    asked = []
+    monkeypatch.setattr(chatbot, "predict", lambda messages, _: asked.append([m["content"] for m in messages]) or "ok")
+    monkeypatch.setattr("sys.stdin", io.StringIO(f"one\ntwo\n{'x' * 200}\n{'y' * 40}\n"))
+    chatbot.talk()
+    assert asked == [["one"], ["one", "ok", "two"], ["two", "ok", "y" * 40]]
+    notes = capsys.readouterr().err
+    assert "too long" in notes and "no longer reads its start" in notes

@@ -22,6 +22,8 @@ COLUMN_MAPPING = (
     "image",
     "prompt",
     "completion",
+    "chosen",
+    "rejected",
     "messages",
     "parts",
     "tier",

@@ -14,10 +14,13 @@ export function takeKey() {
 /** The server cannot be reached, or no longer knows this page's key. Only a new link helps. */
 export class DisconnectedError extends Error {}
 
+/** Send a request with the secret key, and return its JSON. */
+export const request = async (path, options = {}) => (await fetchWithKey(path, options)).json();
+
 /**
- * Send a request with the secret key, and return its JSON. Any error other than an abort has a message for the user.
+ * Send a request with the secret key, and return its response. Any error other than an abort has a message for the user.
  */
-export async function request(path, options = {}) {
+export async function fetchWithKey(path, options = {}) {
   const headers = { Authorization: `Bearer ${keyOfLink ?? localStorage.getItem(KEY_NAME) ?? ""}` };
   const response = await fetch(path, { headers, ...options }).catch((error) => {
     throw options.signal?.aborted ? error : new DisconnectedError("Hydra does not answer.");
@@ -27,7 +30,7 @@ export async function request(path, options = {}) {
   if (keyOfLink) localStorage.setItem(KEY_NAME, keyOfLink);
   keyOfLink = undefined;
   if (!response.ok) throw new Error(await response.text());
-  return response.json();
+  return response;
 }
 
 /** Ask the page to fetch its data at once, since something has just changed. */

@@ -6,12 +6,13 @@ import { capitalized, count, short } from "./format.js";
 const HEADINGS = { class: "Class", group: "Group", subgroup: "Subgroup" };
 /** @type {Intl.NumberFormatOptions} Ties are rounded as on the command line. */
 const ONE_DECIMAL = { minimumFractionDigits: 1, maximumFractionDigits: 1, roundingMode: "halfEven" };
-const PERCENTAGES = ["accuracy", "character error"];
+const PERCENTAGES = ["accuracy", "character error", "exact match", "exact match of final numbers"];
 const MAX_LEVEL_HEADINGS = 3; // more classes get upright headings, which keep the columns narrow
 const MAX_SHADE_PERCENT = 45; // a stronger color would make a cell's number hard to read
 
+const heading = (metric) => (metric === "chrF" ? metric : capitalized(metric));
 const points = (share) => (100 * share).toLocaleString(undefined, ONE_DECIMAL);
-/** Format a score in this metric. Accuracy and character error are percentages. */
+/** Format a score in this metric. Shares of answers and of characters are percentages. */
 export const figure = (metric, value) => (PERCENTAGES.includes(metric) ? `${points(value)}%` : short(value));
 /** Format a score's confidence interval, such as "81.0% to 87.5%". */
 export const interval = (metric, { low, high }) =>
@@ -30,7 +31,7 @@ export function outcome(results, title, ...summary) {
     results.confusion && confusion(results.confusion),
   );
   section.classList.add("outcome");
-  return section;
+  return results.answers ? h("div", {}, outcome(results.answers, "The model's answers"), section) : section;
 }
 
 function legend({ reference, sections }) {
@@ -45,8 +46,8 @@ function tiles({ metric, model, overall, worst, reference, verdicts, sections })
     tile(name, figure(metric, score.value), `${interval(metric, score)}, on ${rows(score)}`);
   const changes = `classes and groups: ${count(verdicts.better ?? 0)} better, ${count(verdicts.worse ?? 0)} worse`;
   return [
-    reference && scored(capitalized(`${metric} of ${reference}`), overall.change.reference),
-    scored(capitalized(`${metric} of ${model}`), overall.score),
+    reference && scored(`${heading(metric)} of ${reference}`, overall.change.reference),
+    scored(`${heading(metric)} of ${model}`, overall.score),
     worst && scored(["Worst: ", bdi(worst.name)], worst.score),
     reference && tile(`Compared with ${reference}`, change(metric, overall.change), sections.length > 0 && changes),
   ];
@@ -66,7 +67,7 @@ function slices(results) {
   const ends = sections
     .flatMap((section) => section.slices)
     .map(({ score, change }) => Math.max(score.high ?? score.value, change?.reference.value ?? 0));
-  const axisEnd = metric === "accuracy" ? 1 : Math.max(Number.MIN_VALUE, ...ends);
+  const axisEnd = metric === "accuracy" || metric.startsWith("exact match") ? 1 : Math.max(Number.MIN_VALUE, ...ends);
   const titles = ["Rows", metric, "95% interval", ...(reference ? [reference, "Change"] : [])];
   return sections.map(({ kind, slices: rows, omitted }) => {
     const heads = [isSpeech && kind === "group" ? "Speaker or group" : HEADINGS[kind], ...titles].map((title) =>

@@ -2,6 +2,7 @@
 // try the model, and comparisons with other jobs.
 
 import { startTask } from "./api.js";
+import { chatBox } from "./chat.js";
 import { at, bdi, buttonBar, h, hint, panel, paragraph, show, table, update } from "./dom.js";
 import { capitalized, count, size } from "./format.js";
 import { change, figure, interval, outcome } from "./outcome.js";
@@ -180,7 +181,8 @@ function answer({ result, download }) {
 /** Show the box to try a job's model once that is prepared, and the latest answer. */
 export function showTryBox(number, tasks) {
   const model = tasks[`model-${number}`];
-  if (model?.inputs?.length > 0) update("job-try", model.inputs, () => tryBox(number, model));
+  if (model?.is_chat) update("job-try", [number, model.direction], () => chatBox(number, model));
+  else if (model?.inputs?.length > 0) update("job-try", model.inputs, () => tryBox(number, model));
   if (!at("try-answer")) return;
   const task = tasks[`predict-${number}`];
   update("try-answer", task, () => [progress(`predict-${number}`, task), task?.state === "done" && answer(task)]);

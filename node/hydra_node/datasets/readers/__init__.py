@@ -53,7 +53,7 @@ class ReadOptions(Options):
     """Column of the other answers of preference pairs."""
     messages: str = ""
     """Column of conversations."""
-    languages: str = ""
+    translate: str = ""
     """Languages SOURCE,TARGET of parallel sentences, or "none". Default: found in the names of the two columns."""
     parts: str = ""
     """Columns START,END that delimit each row's part of a recording, or "none". Default: found by their names."""
@@ -99,10 +99,10 @@ class ReadOptions(Options):
             self.label or self.label_kind or self.text or self.image or self.completion or self.messages
         ):
             raise InvalidOptionError("of the options that name columns, --chosen and --rejected allow only --prompt")
-        languages = [each.strip() for each in self.languages.split(",")]
+        languages = [each.strip() for each in self.translate.split(",")]
         are_two = len(languages) == len(set(languages)) == 2 and all(map(LANGUAGE_NAME.fullmatch, languages))
-        if self.languages not in ("", "none") and not are_two:
-            raise InvalidOptionError("invalid --languages", expected="two names or codes, such as Mboshi,fr, or none")
+        if self.translate not in ("", "none") and not are_two:
+            raise InvalidOptionError("invalid --translate", expected="two names or codes, such as Mboshi,fr, or none")
         if self.parts not in ("", "none") and len(set(self.parts.split(","))) != 2:
             raise InvalidOptionError("invalid --parts", expected="two columns, such as start,end, or none")
 

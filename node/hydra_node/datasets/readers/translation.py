@@ -73,14 +73,14 @@ def with_languages(columns: Mapping[str, Column], options: ReadOptions, report: 
     stated = _stated(options)
     if [(each.kind, each.role) for each in pair] != [("text", "prompt"), ("text", "completion")]:
         if stated:
-            raise no_effect_error("--languages", "pair of a text and its translation")
+            raise no_effect_error("--translate", "pair of a text and its translation")
         return dict(columns)
     source, target = pair
     first, second = stated or (language_of(source.name), language_of(target.name))
-    if options.languages == "none" or first == second:
+    if options.translate == "none" or first == second:
         return dict(columns)
     if not (first and second):
-        report("  if these are translations, name their languages for the model with --languages SOURCE,TARGET")
+        report("  if these are translations, name their languages for the model with --translate SOURCE,TARGET")
         return dict(columns)
     found = {
         source.name: msgspec.structs.replace(source, language=first),
@@ -96,9 +96,9 @@ def with_languages(columns: Mapping[str, Column], options: ReadOptions, report: 
 
 def _stated(options: ReadOptions) -> tuple[str, str] | None:
     """Return the names of the two languages that the user has given, by a code or by any name."""
-    if options.languages in ("", "none"):
+    if options.translate in ("", "none"):
         return None
-    source, target = (each.strip() for each in options.languages.split(","))
+    source, target = (each.strip() for each in options.translate.split(","))
     return language_of(source) or source, language_of(target) or target
 
 

@@ -2,12 +2,13 @@
 
 The code defines a function `predict`, which prepares an input as the job did. A default transformers pipeline does not:
 it reads texts beyond the job's limit, and discards a photo's transparency. People run this code, so it consists only of
-fixed pieces, and no text from the job's sponsor enters it.
+fixed pieces, and no text from the job's sponsor enters it but the checked names of a translator's languages.
 """
 
 import re
 from importlib import resources
 
+from hydra_node.datasets import languages
 from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.exporting.card import escape_markdown
 from hydra_node.models.exported.baseline_model import BASELINE_FILE, BaselineMethod
@@ -126,21 +127,9 @@ def predict(path):
 """
 _BEST_CLASS = "    return model.config.id2label[model(**inputs).logits.argmax().item()]\n"
 _NUMBER = "    return model(**inputs).logits.item()\n"
-_ENCODE_CHAT = """
-def encode(prompt):  # a text, or a list of messages
-    messages = [{"role": "user", "content": prompt}] if isinstance(prompt, str) else prompt
-    return tokenizer.apply_chat_template(messages, add_generation_prompt=True, return_tensors="pt").input_ids
-"""
-_ENCODE_TEXT = """
-def encode(prompt):
-    ids = tokenizer({text}, return_tensors="pt").input_ids
-    return ids[:, :-1] if ids[0, -1] == tokenizer.eos_token_id else ids
-"""
-_CONTINUE = """
-def predict(prompt):
-    ids = encode(prompt)
-    tokens = model.generate(input_ids=ids, attention_mask=ids.new_ones(ids.shape))
-    return tokenizer.decode(tokens[0, ids.shape[1] :], skip_special_tokens=True)
+_RUN_CHATBOT = """
+chatbot = Chatbot(model, tokenizer, {prompt_format!a}, {instruction!a})
+encode, predict = chatbot.encode, chatbot.predict  # both take a text, or a list of messages
 """
 _ADAPTER = """\
 The folder `{folder}` holds only what was trained. Replace `BASE MODEL` with the base model that is named above.
@@ -243,14 +232,13 @@ def _introduction(recipe: TransformersRecipe) -> str:
         text += f" The column {escape_markdown(repr(column.name))} comes first, {form}."
     if with_role(recipe.columns, "tools"):
         text += " To offer tools, pass their schemas to `apply_chat_template` as `tools`."
+    if instruction := languages.instruction(recipe.columns):
+        text += f" It puts `{instruction.strip()}` and an empty line before each text, as in training."
     return text
 
 
 def _generating_code(recipe: TransformersRecipe) -> str:
     if recipe.task is Task.TRANSCRIPTION:
         return _copy_of("whisper_decoding") + _TRANSCRIBE
-    if recipe.prompt_format is PromptFormat.CHAT:
-        return _ENCODE_CHAT + _CONTINUE
-    ends_line = recipe.prompt_format is PromptFormat.LINE
-    text = r'prompt if prompt[-1:].isspace() else prompt + "\n"' if ends_line else "prompt"
-    return _ENCODE_TEXT.format(text=text) + _CONTINUE
+    style = {"prompt_format": str(recipe.prompt_format), "instruction": languages.instruction(recipe.columns)}
+    return f"{_copy_of('chatting')}\n{_RUN_CHATBOT.format(**style)}"

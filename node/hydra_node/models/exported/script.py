@@ -12,20 +12,20 @@ from typing import NamedTuple
 from hydra_node.datasets.columns import with_role
 from hydra_node.models.exported.baseline_model import BaselineMethod
 from hydra_node.models.exported.prediction_code import prediction_code
-from hydra_node.models.recipe import NetworkRecipe, Recipe, Task, TransformersRecipe
+from hydra_node.models.recipe import NetworkRecipe, Recipe, Task, TransformersRecipe, is_language_model
 from hydra_node.system import terminal
 
 SCRIPT_FILE = "predict.py"
 
 _SCRIPT = '''\
-"""Run this model: python predict.py {placeholder}
+"""Run this model: python predict.py {placeholder}{further}
 
 All but the first and last lines is the code of README.md.
 """
 import os, sys
 
 if sys.argv[1:] in ([], ["--help"]):
-    sys.exit(__doc__.splitlines()[0])
+    sys.exit(__doc__.partition("\\n\\n")[0])
 caller = os.getcwd()
 os.chdir(os.path.dirname(os.path.abspath(__file__)))
 
@@ -36,10 +36,11 @@ os.chdir(caller)
 
 
 class _Interface(NamedTuple):
-    """What a script's user passes, and the code that gives it to `predict`."""
+    """What a script's user passes, the code that gives it to `predict`, and any further line of its help."""
 
     placeholder: str
     call: str
+    further: str = ""
 
 
 # Results are matched to files by their order, so a file that fails is not skipped.
@@ -59,6 +60,16 @@ _BY_INPUT_KINDS: dict[tuple[str, ...], _Interface] = {
     ("image",): _Interface("PHOTO", _AS_CSV.format("sys.argv[1:]")),
 }
 _TEXT = _Interface("TEXT", 'print(predict(" ".join(sys.argv[1:])))')
+_CHAT = _Interface(
+    "TEXT",
+    """\
+if sys.argv[1:] == ["--chat"]:
+    chatbot.talk()
+else:
+    predict(" ".join(sys.argv[1:]), print_piece)
+print()""",
+    "\nChat with it: python predict.py --chat",
+)
 _TEXT_PAIR = _Interface("TEXT TEXT", "[first, second] = sys.argv[1:]\nprint(predict(first, second))")
 _BY_TASK = {
     Task.IMAGE_CLASSIFICATION: _Interface("PHOTO", _EACH_FILE),
@@ -79,11 +90,13 @@ def write_script(folder: Path, recipe: Recipe, baseline_method: BaselineMethod |
     kinds = tuple(column.kind for column in with_role(recipe.columns, "input"))
     if isinstance(recipe, NetworkRecipe):
         interface = _BY_INPUT_KINDS.get(kinds, _TABLE)
+    elif is_language_model(recipe):
+        interface = _CHAT
     else:
         reads_pairs = kinds.count("text") > 1 and not recipe.task.generates
         interface = _BY_TASK.get(recipe.task, _TEXT_PAIR if reads_pairs else _TEXT)
     code = prediction_code(recipe, baseline_method)
-    text = _SCRIPT.format(placeholder=interface.placeholder, code=code, call=interface.call)
+    text = _SCRIPT.format(code=code, **interface._asdict())
     (folder / SCRIPT_FILE).write_text(text, encoding="utf-8", newline="\n")
 
 
@@ -98,6 +111,8 @@ def script_command(folder: Path, sample: Path | None = None) -> str:
     """Return the shell command that runs an export's `predict.py` on the file `sample`, or else on a placeholder."""
     script = folder / SCRIPT_FILE
     arguments = [_shorten(sample)] if sample else script_placeholders(folder)
+    if not sample and script.exists() and _CHAT.further in script.read_text(encoding="utf-8"):
+        arguments = ["--chat"]
     python = Path(sys.executable)  # noqa: TID251  a script does not import from the current directory
     return terminal.shell_command([_shorten(python), _shorten(script), *arguments])
 

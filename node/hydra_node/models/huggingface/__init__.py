@@ -7,4 +7,6 @@ weights. A large model has `mapped_weights`, and `layer_stack` finds its equal l
 
 After training, `rebuilding` merges and writes the weights, and `processor_files` writes the tokenizer and the settings.
 `samples` stores the rows as samples, and `readability` finds texts that the tokenizer cannot read.
+
+`generation` lets a language model answer chats. `modelfile` prepares one for Ollama, from its `chat_layout`.
 """

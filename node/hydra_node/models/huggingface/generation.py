@@ -15,19 +15,20 @@ from typing import Any, NamedTuple, Self
 import numpy as np
 import psutil
 import torch
-import transformers
 
 from hydra_node.compute.exact.seeding import LOCK
 from hydra_node.compute.pretrained import translate_library_errors
 from hydra_node.datasets.columns import ChatMessage, Column
+from hydra_node.datasets.languages import instruction
 from hydra_node.errors import InvalidOptionError, UnsupportedModelError
 from hydra_node.events import with_progress
+from hydra_node.models.exported.chatting import Chatbot
 from hydra_node.models.huggingface import base_model, mapped_weights
-from hydra_node.models.huggingface.tasks.chat import Conversation, Dialogue
+from hydra_node.models.huggingface.tasks.chat import Dialogue
 from hydra_node.models.huggingface.tasks.language_modeling import LanguageModeling
 from hydra_node.models.huggingface.tasks.text import capacity_of
 from hydra_node.models.options import TrainingOptions
-from hydra_node.models.recipe import RECIPE_FILE, PromptFormat, Task, TransformersRecipe, decode_recipe
+from hydra_node.models.recipe import RECIPE_FILE, Task, decode_recipe, is_language_model
 from hydra_node.system.sandbox import device_names
 
 DEFAULT_MAX_TOKENS = 256
@@ -85,20 +86,16 @@ def generate_answers(
             f"cannot write {max_tokens} tokens at temperature {temperature}",
             expected="at least 1 token, and a temperature of 0 or more",
         )
-    writer = Writer.load(model)
-    with translate_library_errors("write the answers"):
-        prompts = [writer.encode(chat) for chat in chats]
-        written = dict(with_progress(writer.answer(prompts, max_tokens, temperature, seed), len(chats), stage))
-    return [written[index] for index in range(len(chats))]
+    return Writer.load(model).answer_all(chats, max_tokens, temperature=temperature, seed=seed, stage=stage)
 
 
 @dataclass(frozen=True)
 class Writer:
-    """A loaded language model with its `tokenizer`, and the `prompt_format` in which it reads a chat."""
+    """A loaded language `model` with its `tokenizer`. Its `chatbot` formats a chat, and can answer a single one."""
 
     model: Any
     tokenizer: Any
-    prompt_format: PromptFormat
+    chatbot: Chatbot
 
     @classmethod
     def load(cls, source: str | Path) -> Self:
@@ -106,30 +103,28 @@ class Writer:
         folder, _ = base_model.locate(str(source), _log.debug)
         file = folder / RECIPE_FILE
         recipe = decode_recipe(file.read_bytes()) if file.is_file() else None
-        if recipe and not (isinstance(recipe, TransformersRecipe) and recipe.task.traits.model_kind == "CAUSAL_LM"):
+        if recipe and not is_language_model(recipe):
             raise UnsupportedModelError(f"{source} is no language model", remedy="choose a model that writes text")
         model = base_model.load(folder, Task.CAUSAL_LM, labels=(), seed=0, note=_log.debug).eval()
         task = LanguageModeling(model, folder, _PAIR, TrainingOptions(), _log.debug)
         with translate_library_errors("load the tokenizer"):
-            task.prepare()  # which finds the tokens that end a response
-        stops = model.generation_config.eos_token_id
-        stops = None if stops is None else np.ravel(stops).tolist()
-        model.generation_config = transformers.GenerationConfig(eos_token_id=stops)
-        prompt_format = recipe.prompt_format if isinstance(recipe, TransformersRecipe) else task.prompt_format
-        return cls(_to_best_device(model), task.processor, prompt_format)
+            task.prepare()  # which finds the tokens that end a response, and drops penalties and the like
+        style = (recipe.prompt_format, instruction(recipe.columns)) if is_language_model(recipe) else None
+        model = _to_best_device(model)
+        return cls(model, task.processor, Chatbot(model, task.processor, *style or (task.prompt_format, "")))
 
-    def encode(self, chat: Chat) -> list[int]:
-        """Return the tokens that the model reads before it answers a `chat`."""
-        if isinstance(chat, str):
-            chat = [ChatMessage(role="user", content=chat)]
-        dialogue = chat if isinstance(chat, Dialogue) else Dialogue(list(chat), [], None)
-        if self.prompt_format is PromptFormat.CHAT:
-            return Conversation(self.tokenizer, dialogue.prompt, tools=dialogue.tools).ids(add_generation_prompt=True)
-        text, _ = dialogue.as_texts()
-        if self.prompt_format is PromptFormat.LINE and not text[-1:].isspace():
-            text += "\n"
-        ids: list[int] = self.tokenizer(text).input_ids
-        return ids[:-1] if ids[-1:] == [self.tokenizer.eos_token_id] else ids
+    def answer_all(
+        self, chats: Sequence[Chat], max_tokens: int, *, temperature: float = 0.0, seed: int = 0, stage: str
+    ) -> list[Answer]:
+        """Return the answer to each of the `chats`. `generate_answers` describes the arguments."""
+        with translate_library_errors("write the answers"):
+            prompts = [self._encode(chat) for chat in chats]
+            written = dict(with_progress(self.answer(prompts, max_tokens, temperature, seed), len(chats), stage))
+        return [written[index] for index in range(len(chats))]
+
+    def _encode(self, chat: Chat) -> list[int]:
+        ids = self.chatbot.encode(chat.prompt, chat.tools) if isinstance(chat, Dialogue) else self.chatbot.encode(chat)
+        return list(ids[0].tolist())
 
     def answer(
         self, prompts: Sequence[list[int]], max_tokens: int, temperature: float, seed: int
@@ -163,17 +158,18 @@ class Writer:
 
     def _write(self, prompts: Sequence[list[int]], limit: int, temperature: float, seed: int) -> list[Answer]:
         device = self.model.device
-        stops = self.model.generation_config.eos_token_id or []
+        ends = self.model.generation_config.eos_token_id
+        stops = [] if ends is None else np.ravel(ends).tolist()
         padding = stops[0] if stops else 0
         length = max(map(len, prompts))
         ids = torch.tensor([[padding] * (length - len(each)) + each for each in prompts], device=device)
         mask = torch.tensor([[0] * (length - len(each)) + [1] * len(each) for each in prompts], device=device)
-        sampling = {"do_sample": True, "temperature": float(temperature), "top_k": 0} if temperature else {}
+        choice: dict[str, Any] = {"do_sample": temperature > 0, "num_beams": 1, "max_new_tokens": limit}
+        if temperature:
+            choice |= {"temperature": float(temperature), "top_k": 0, "top_p": 1.0, "min_p": 0.0}
         with LOCK, torch.random.fork_rng(devices=[device] if device.type == "cuda" else []):
             torch.manual_seed(seed)
-            written = self.model.generate(
-                input_ids=ids, attention_mask=mask, max_new_tokens=limit, pad_token_id=padding, **sampling
-            )
+            written = self.model.generate(input_ids=ids, attention_mask=mask, pad_token_id=padding, **choice)
         return [self._decode(tokens, stops) for tokens in written[:, length:].tolist()]
 
     def _decode(self, tokens: list[int], stops: Sequence[int]) -> Answer:
@@ -204,11 +200,12 @@ def _to_best_device(model: Any) -> Any:
             _log.warning("the model does not fit the GPU's free memory, so the CPU writes the answers")
     except RuntimeError as error:
         _log.warning("the GPU has failed, so the CPU writes the answers: %s", error)
-    # Most CPUs are several times slower in 16 bits.
+    # Most CPUs are several times slower in 16 bits, and streamed weights are widened again for each token.
+    if psutil.virtual_memory().available >= needed * torch.float32.itemsize:
+        return _convert(model.cpu(), torch.float32)
     if mapped_weights.is_mapped(model.get_input_embeddings().weight):
         return mapped_weights.stream(model)
-    fits_widened = psutil.virtual_memory().available >= needed * torch.float32.itemsize
-    return _convert(model.cpu(), torch.float32 if fits_widened else stored)
+    return _convert(model.cpu(), stored)
 
 
 def _convert(model: Any, dtype: torch.dtype) -> Any:

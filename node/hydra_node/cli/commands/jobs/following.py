@@ -9,7 +9,7 @@ import typer
 from hydra_node.chain.enums import Kind
 from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.hosted_fields import simplify_if_hosted
-from hydra_node.cli.console.options import COLUMN_MAPPING, GroupByOption, NumberArgument
+from hydra_node.cli.console.options import GroupByOption, NumberArgument
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.client.jobs import Job
@@ -17,6 +17,7 @@ from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.escrow.listing import UNAVAILABLE, kind_of
 from hydra_node.escrow.status import CampaignStatus, JobStatus
+from hydra_node.evaluation.answer_options import AnswerOptions
 from hydra_node.jobs.stopped import stopped_by_own_host
 from hydra_node.protocol.campaigns.coverage import Coverage
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
@@ -173,22 +174,24 @@ def export(
 
 
 def evaluate(
-    models: Annotated[list[str], typer.Argument(help="Numbers of finished jobs, or exported folders.")],
+    models: Annotated[list[str], typer.Argument(help="Numbers of finished jobs, folders, or Hub names.")],
     test: Annotated[str, typer.Option(metavar="FILE", help="Private test set, for results by --group-by COLUMN.")] = "",
     group_by: GroupByOption = [],
     *,
-    columns: Annotated[ReadOptions, FlagsOf(ReadOptions, only=COLUMN_MAPPING)],
+    columns: Annotated[ReadOptions, FlagsOf(ReadOptions, without=["personal_data"])],
+    answering: AnswerOptions,
     client: Client,
 ) -> None:
     """Compare models on the same rows, by class and group.
 
     Says whether each model really differs from the first, or a single job from its baseline. Without --test, it uses
     the last job's held-out rows. The dashboard and later model cards show the latest results.
+    A language model also answers the prompts, and is scored by chrF or exact match.
 
     Example: hydra-node job evaluate 1 3 --test test.csv --group-by dialect
     """
     named = [int(each) if each.isdecimal() else each for each in models]
-    client.evaluate(*named, test=test or None, group_by=group_by, columns=columns)
+    client.evaluate(*named, test=test or None, group_by=group_by, columns=columns, **vars(answering))
 
 
 def verify(

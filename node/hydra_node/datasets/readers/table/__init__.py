@@ -369,9 +369,10 @@ class Table:
             InvalidDataError: The table lacks a wanted column.
         """
         matched: dict[str, Column] = {}
+        options = ReadOptions() if self.has_pairs else self.options  # their columns have been renamed already
         for column in wanted:
             alone = len(with_role(wanted, column.role)) == 1
-            name = column_roles.source_name(self.profiles, self.options, column, alone=alone)
+            name = column_roles.source_name(self.profiles, options, column, alone=alone)
             if name not in self.profiles or name in matched:
                 raise InvalidDataError(
                     f"{self.name} has no column {name or column.name!r}",
