@@ -122,7 +122,7 @@ def statuses(state: CollectionState, upload: Upload, ended: Container[int]) -> t
         upload: An upload that is not withdrawn.
         ended: The IDs of those of the collection's campaigns that will score nothing more.
     """
-    assessed = _with_inherited_scores(state, upload)
+    assessed = _with_earlier_acceptance(state, upload, _with_inherited_scores(state, upload))
     gate = _Gate(state, upload, assessed, is_final(state, upload, ended) or upload.is_carried_over)
     decisions = {each.item: each for each in upload.decided.items} if upload.decided else {}
     votes: dict[int, list[str]] = {}
@@ -182,6 +182,7 @@ def written_text(terms: Terms, row: StoredRow) -> str:
 
 _UNDECIDED = Decision(0)
 _NO_VERDICTS = ("", "payload-unavailable")  # the rejections of an upload that say nothing against its items
+_POOR_SUBMISSION = "poor-submission"  # the validators' reason for a good item among too many bad ones
 _Outcome = tuple[ItemState | None, str, str]  # an `ItemStatus`'s state, reason and omission
 
 
@@ -208,6 +209,30 @@ def _with_inherited_scores(state: CollectionState, upload: Upload) -> Assessed:
         for found, final in inherited
     )
     return replace(own, items=items, rejection=last.findings.rejection if is_refused else own.rejection)
+
+
+def _with_earlier_acceptance(state: CollectionState, upload: Upload, assessed: Assessed) -> Assessed:
+    """Return an upload's findings, without the rejection of any item that validators had accepted among its neighbors.
+
+    What stays after a withdrawal is judged as a submission of its own, whose share of bad items may then be too high.
+    """
+    found = assessed.items
+    poor = {at for at, each in enumerate(found) if (each.score_reason or each.advice) == _POOR_SUBMISSION}
+    if not (poor and upload.received.origins):
+        return assessed
+    accepted = {
+        earlier.origins[place]
+        for earlier in state.given_by(upload.received.contributor)
+        if earlier.number < upload.number and earlier.withdrawn and earlier.findings.is_checked
+        for place, _ in earlier.withdrawn.selected or ()
+    }
+    items = tuple(
+        replace(each, advice="", score=None, score_reason=None)
+        if at in poor and upload.origins[at] in accepted
+        else each
+        for at, each in enumerate(found)
+    )
+    return replace(assessed, items=items)
 
 
 def _lacks_words(entry: Written) -> bool:

@@ -189,6 +189,33 @@ def test_a_withdrawal_is_no_way_around_the_final_scores(collection, is_undone):
     assert [(each.state, each.reason) for each in review.items()][:2] == [("rejected", "duplicate"), ("kept", "")]
 
 
+@pytest.mark.parametrize("was_accepted", [True, False])
+@pytest.mark.parametrize("is_final", [True, False])
+def test_withdrawing_one_item_costs_no_other_its_acceptance(collection, download, was_accepted, is_final):
+    def check(upload, *advice):
+        checked = Assessed(upload=upload, items=tuple(ItemFindings(advice=each) for each in advice), is_checked=True)
+        collection.record(lambda _: [Submitted(upload=upload, submission=2**32 + upload), checked])
+
+    give_all(collection, ["a copy", "fine", "spare"], ADA)
+    check(1, "near-duplicate", "" if was_accepted else "poor-submission", "")
+    collection.withdraw_items(1, [2])
+    check(2, "near-duplicate", "poor-submission")
+    if is_final:
+        scored = {
+            "id": 2**32 + 2,
+            "contributor": ADA,
+            "buckets": b"\0\0",
+            "reasons": b"\1\2",
+            "fault": "",
+            "amount": "0",
+        }
+        reasons = ["", "near-duplicate", "poor-submission"]
+        intake.take_scores(collection, 1, Scores.read({"rule": "", "reasons": reasons, "submissions": [scored]}))
+    states = [each.state for each in Review(final_index(collection)).items()]
+    assert states == ["rejected", "kept" if was_accepted else "rejected"]
+    assert not was_accepted or list(download()) == ["fine"]
+
+
 def test_only_the_sponsor_changes_a_datasets_identity(collection):
     give_all(collection, "abc", ADA)
     give(collection, "d", ADA)
