@@ -158,7 +158,24 @@ def _decode(column: Column, data: bytes) -> Any:
     if column.kind == "image":
         with images.open_lazily(data) as image:
             return np.asarray(image)
-    return audio.decode(data) if column.kind == "audio" else np.load(io.BytesIO(data), allow_pickle=False)
+    return _from_flac(data) if column.kind == "audio" else np.load(io.BytesIO(data), allow_pickle=False)
+
+
+@extras.explain_missing_imports()
+def _from_flac(data: bytes) -> audio.Clip:
+    """Decode a file from `_to_flac`. Guessing its format and resampling it, as for a user's file, would cost more."""
+    import av
+
+    frames, samples = [], 0
+    try:
+        with av.open(io.BytesIO(data), "r", format="flac") as container:
+            for frame in container.decode(audio=0):
+                if (samples := samples + frame.samples) > audio.MAX_SAMPLES or frame.format.name != "s16":
+                    raise ValueError("the file is no recording of a collection")
+                frames.append(frame.to_ndarray().tobytes())
+    except av.FFmpegError as error:
+        raise ValueError(str(error)) from error
+    return audio.from_bytes(b"".join(frames))
 
 
 @extras.explain_missing_imports()

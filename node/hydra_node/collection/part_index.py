@@ -45,7 +45,7 @@ class PartIndex(RecordFollower):
         """Return the sums of all parts."""
         with self._current():
             names = (each.name for each in list(self._state.texts.recordings.values()))
-            recordings = {name: counts for name in names if (counts := +self._by_recording[name])}
+            recordings = {name: counts for name in names if (counts := self._by_recording[name])}
             return PartCounts(+self._states, self._drafted, recordings, +self._disputes)
 
     def page(
@@ -106,7 +106,8 @@ class PartIndex(RecordFollower):
     def _count(self, part: Part, sign: int) -> None:
         transcript = part.transcript
         self._states[transcript.state] += sign
-        self._by_recording[part.recording][transcript.state] += sign
+        # A new counter, so that `counts` can hand out those of all recordings without copying them.
+        self._by_recording[part.recording] = self._by_recording[part.recording] + Counter({transcript.state: sign})
         self._drafted += sign * (transcript.state is TextState.WAITING and bool(transcript.drafts))
         if transcript.state is TextState.DISPUTED:
             for writing in (each for each in transcript.writings if each.text is not None):
