@@ -271,6 +271,10 @@ class CollectionState:
         """Return how many items an account has ever given. Each counts once, however often it was withdrawn."""
         return sum(each.received.items for each in self.given_by(contributor) if not each.received.origins)
 
+    def count_present(self, contributor: str) -> int:
+        """Return how many of the items that an account has given are not withdrawn."""
+        return sum(each.received.items for each in self.given_by(contributor) if not each.withdrawn)
+
     def announcements(self, upload: Upload) -> tuple[str, ...]:
         """Return every hash under which an upload was announced, in hexadecimal."""
         return self._announcements.get(upload.number, ())

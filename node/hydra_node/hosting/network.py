@@ -127,7 +127,7 @@ class PersonStatus:
         number: Stands for the name wherever a person is named.
         name: What the person has chosen to be called.
         state: Whether the person is confirmed or removed.
-        items: The items of data that the person has given, including withdrawn ones.
+        items: The items of data that the person has given, and has not withdrawn.
         samples: The training samples that the page has accepted from the person's tabs.
         barred: Whether one of those tabs has returned a false result, after which none of them gets work.
         invitation: The number of the invitation with which the person has joined.
@@ -473,7 +473,7 @@ class HostedNetwork:
             for each in book.everybody():
                 work = [ledger.statement(each.account.lower()).account for ledger in ledgers]
                 trained = sum(one.samples for one in work), any(one.is_banned for one in work)
-                items = sum(one.count_given(each.account) for one in states)
+                items = sum(one.count_present(each.account) for one in states)
                 texts = sum(one.texts.count_by(each.account) for one in states)
                 people.append(PersonStatus(each.number, each.name, each.state, items, *trained, each.invitation, texts))
         return people

@@ -253,6 +253,7 @@ class World:
             dropped = [each for each in own if not each.is_withdrawn and self.model.state(each) == "dropped"]
             assert sum(each in ("cut_off", "other") for each in reasons) == len(dropped)
             assert self.collection.state.count_given(person.account) == len(own)
+            assert self.collection.state.count_present(person.account) == len(reasons)
 
     def check_tables(self):
         if self.tables is None or self.tables.ended != self.index().ended:
