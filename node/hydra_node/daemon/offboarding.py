@@ -22,6 +22,7 @@ from hydra_node.funds.locked import JobRole
 from hydra_node.session.node import WalletNode, network_and_account
 from hydra_node.session.registry import Rank, processes, request_retirement
 from hydra_node.session.session import Session
+from hydra_node.system import extras
 
 _STOPPING = Busy("stopping; a trainer first hands its last steps over to the validators")
 
@@ -192,7 +193,7 @@ def _how_to_uninstall(session: Session) -> str:
         keep,
         f"you can delete {folder}, once you have exported the models and datasets that you want; it has their keys",
         f"if no other wallet or network uses it, you can delete the rest of {session.config.home}, except that file",
-        "to uninstall, delete Hydra's virtual environment, or run: pip uninstall hydra-node",
+        f"to uninstall, run: {extras.uninstall_command()}",
     ]
     if (hosted := session.config.home / "host").exists():
         lines.append(f"warning: {hosted} is the network that you host, which goes on; see: hydra-node host --help")

@@ -97,6 +97,12 @@ def _error(module: str, extras: list[Extra]) -> HydraError:
     return HydraError(f"this needs the Python module {module}, which is not installed", remedy=how_to_install(*extras))
 
 
+def uninstall_command() -> str:
+    """Return the command that removes this installation of Hydra, with the installer that has made it."""
+    installers = (command for marker, command in _TOOL_INSTALLERS.items() if Path(sys.prefix, marker).exists())
+    return f"{next(installers, 'pip').partition(' install')[0]} uninstall hydra-node"
+
+
 def how_to_install(*extras: str) -> str:
     """Return the advice, such as "run: pipx install ...", that adds some `extras` to this installation of Hydra.
 

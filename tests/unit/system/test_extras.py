@@ -104,5 +104,6 @@ def test_the_advice_repeats_how_hydra_was_installed(marker, installer, tmp_path,
     monkeypatch.setattr(extras, "installed", lambda extra: extra == "audio")
     advice = extras.how_to_install("sponsor")
     assert advice.startswith(f"run: {installer}")
+    assert extras.uninstall_command() == f"{installer.removesuffix('install')}uninstall hydra-node"
     assert (f"--python 3.{sys.version_info.minor} " in advice) == installer.startswith("uv")
     assert advice.endswith('"hydra-node[audio,sponsor] @ git+https://example.org/hydra@v1"')
