@@ -51,7 +51,7 @@ def hear_next_clip(page: Page) -> str:
     while not clip.inner_text():  # the page learns of the validator's check within seconds
         page.get_by_role("button", name="Listen to a recording").tap()
         button_or_clip.wait_for()
-    expect(clip.get_by_role("button", name="It is right")).to_be_disabled()  # until the recording has been heard
+    expect(clip.get_by_role("button", name="It is right", include_hidden=True)).to_be_disabled()  # until it is heard
     clip.locator(".play").tap()
     page.wait_for_function("() => document.querySelector('audio').ended")
     return clip.locator(".cell").inner_text()

@@ -69,7 +69,8 @@ def _expire_withdrawn(runner: TaskRunner, watcher: ChainWatcher) -> None:
             with watcher.snapshot(overview=True) as view:
                 marks = action.withdrawal_marks(view)
             if marks != action.withdrawals:
-                runner.discard(task, action, "somebody has withdrawn data since you asked for this, so do it again")
+                reason = "somebody has withdrawn data, or was removed, since you asked for this, so do it again"
+                runner.discard(task, action, reason)
 
 
 def _expire_model(task: SavedTask, action: ExportModel, watcher: ChainWatcher) -> None:

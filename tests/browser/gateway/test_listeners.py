@@ -69,7 +69,11 @@ def check_all(page: Page, verdicts: dict[str, str]) -> None:
             page.reload()
             hear_next_clip(page)
             expect(page.get_by_label("What is said")).to_have_value("half typed")
-            page.get_by_label("What is said").fill(sentence)
+            expect(page.get_by_role("button", name="It is right")).to_have_count(0)
+            page.get_by_role("button", name="Discard my text").tap()
+            expect(page.get_by_role("button", name="It is right")).to_be_enabled()
+            page.get_by_role("button", name="Correct the text").tap()
+            expect(page.get_by_label("What is said")).to_have_value(sentence)
         check_layout(page, "listening")
         vote(page, verdicts[sentence])
         page.get_by_label("What is said").wait_for(state="detached")  # it stays until the host has the text
@@ -160,3 +164,30 @@ def test_listeners_and_the_sponsor_decide_what_the_next_job_trains_on(tmp_path: 
         people = sorted((each.submitted, each.kept, each.votes) for each in campaign.review().people())
         assert people == [(0, 0, 2), (0, 0, 2), (3, 1, 0)]
         assert speaker.page_errors() == []
+
+
+def test_clips_are_offered_to_somebody_who_has_chosen_a_collection_of_texts(tmp_path: Path) -> None:
+    with (
+        hosted(tmp_path / "host") as host,
+        phone_browser(f"--host-resolver-rules=MAP {LAN_ADDRESS} 127.0.0.1") as browser,
+    ):
+        sponsor = host.member(tmp_path / "sponsor", "sponsor", may_sponsor=True)
+        try:
+            sponsor.create_campaign(write_request(tmp_path))
+            link = host.page_link().replace("127.0.0.1", LAN_ADDRESS)
+            record_all(join_page(new_phone(browser), link, "Adaeze"))
+            rows = (
+                f"{('my parcel is late', 'my card was charged')[n % 2]} since day {n},{'ab'[n % 2]}" for n in range(120)
+            )
+            (texts := tmp_path / "texts.csv").write_text("\n".join(["text,label", *rows]))
+            sponsor.create_campaign(CampaignRequest(reference=texts, title="Complaints", encoder="none", reward=200))
+
+            listener = join_page(new_phone(browser), link, "Bola")
+            host.network.confirm_people("Bola")
+            listener.get_by_label("Campaign").select_option(label="Complaints")
+            listener.reload()
+            assert hear_next_clip(listener) in SENTENCES
+            vote(listener, "It is right")
+            assert listener.page_errors() == []
+        finally:
+            sponsor.volunteer.stop()

@@ -67,7 +67,8 @@ function editor({ index, text, recordings }) {
   const those = recordings === 1 ? "the recording that was" : `the ${count(recordings)} recordings that were`;
   const save = async () => {
     const fields = { action: "correct", index, text: field.value, apply_to_recordings: box.checked };
-    await change(fields, "Corrected. The old wording is retired, and earlier recordings are still counted there.");
+    const earlier = box.checked ? "have the new words" : "are still counted there";
+    await change(fields, `Corrected. The old wording is retired, and earlier recordings ${earlier}.`);
     forgetTyped(key, fields.text);
   };
   const cancel = async () => {

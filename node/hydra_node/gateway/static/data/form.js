@@ -51,6 +51,13 @@ export class Form {
     return this.campaign?.number ?? Number(localStorage.getItem(CHOSEN));
   }
 
+  /** The numbers of the open campaigns that collect recordings. */
+  get spokenNumbers() {
+    return this._campaigns
+      .filter((each) => each.columns.some(({ kind }) => kind === "audio"))
+      .map((each) => each.number);
+  }
+
   /** Take an invitation from the address bar, if there is one, and choose its campaign once that is offered. */
   followLink() {
     this._invitedTo = rememberLink() ?? this._invitedTo;

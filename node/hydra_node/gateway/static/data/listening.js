@@ -22,6 +22,9 @@ function typedFor(ticket) {
 /** The section for listeners. It stays with the visitor's campaign after that has closed. */
 export class Listening {
   _form;
+  /** The campaign whose recordings the person checks, which need not be the one that they give to. */
+  _campaign = 0;
+  _isBusy = false;
 
   /** @param {Form} form */
   constructor(form) {
@@ -35,14 +38,29 @@ export class Listening {
   }
 
   _ask(action, more = {}) {
-    return postJson("/listening", { action, campaign: this._form.chosenNumber, ...more });
+    return postJson("/listening", { action, campaign: this._campaign, ...more });
   }
 
   /** Show whether the person may listen. */
   async refresh() {
-    const hasNoAudio = this._form.campaign?.columns.every(({ kind }) => kind !== "audio");
-    if (hasNoAudio || !this._form.chosenNumber) return;
-    at("listening").hidden = !(await this._ask("status")).may_listen;
+    const { campaign, chosenNumber, spokenNumbers } = this._form;
+    const hasNoAudio = campaign?.columns.every(({ kind }) => kind !== "audio");
+    const heard = at("clip").hasChildNodes() && this._campaign; // a vote must reach the campaign of its clip
+    const numbers = heard ? [heard] : [!hasNoAudio && chosenNumber, this._campaign, ...spokenNumbers];
+    let found = 0;
+    for (const number of new Set(numbers.filter(Boolean))) {
+      if (!found && (await this._ask("status", { campaign: number })).may_listen) found = number;
+    }
+    if (this._isBusy) return;
+    if (!at("clip").hasChildNodes()) this._campaign = found;
+    else if (heard && !found) this._putClipAway();
+    at("listening").hidden = !found;
+  }
+
+  _putClipAway() {
+    stopPlaying();
+    at("clip").replaceChildren();
+    at("listen").hidden = false;
   }
 
   async _vote(vote) {
@@ -52,9 +70,9 @@ export class Listening {
 
   /** Show the next clip, after sending the `vote` on the current one, if there is one. */
   async _next(vote) {
-    stopPlaying();
-    at("clip").replaceChildren();
+    this._putClipAway();
     at("listen").hidden = true;
+    this._isBusy = true;
     try {
       if (vote) await this._vote(vote);
       const { ticket, cells, text, letters } = await this._ask("listen");
@@ -62,6 +80,7 @@ export class Listening {
       at("clip").replaceChildren(...showCells(parsePreviews(cells)), this._choices(ticket, text, letters));
       return "";
     } finally {
+      this._isBusy = false;
       at("listen").hidden = at("clip").hasChildNodes();
     }
   }
@@ -70,26 +89,42 @@ export class Listening {
   _choices(ticket, text, letters) {
     const verdicts = { keep: t("It is right"), ...FAULTS, skip: t("I cannot tell") };
     const buttons = Object.entries(verdicts).map(([verdict, title]) => {
-      // Whoever has mended the text and then finds it right means the mended one.
-      const read = () => (verdict === "keep" ? (typedFor(ticket) ?? text) : text);
-      const click = reporting("listen-status", () => this._next({ ticket, verdict, text: read() }));
+      const click = reporting("listen-status", () => this._next({ ticket, verdict, text }));
       return h("button", { type: "button", class: "secondary", disabled: verdict !== "skip", click }, title);
     });
     const hint = h("p", { id: "play-first", class: "quiet" }, t("First play the recording to its end."));
-    const click = () => correct.replaceWith(this._correction(ticket, text, letters));
+    const votes = h("div", { class: "row" }, buttons);
+    // While a text is being typed, "It is right" could mean either text. So the votes give way to the editor.
+    const close = (editor) => {
+      keepTyped(CORRECTION, null);
+      editor.remove();
+      votes.hidden = correct.hidden = false;
+    };
+    const click = () => {
+      votes.hidden = correct.hidden = true;
+      correct.after(this._correction(ticket, text, letters, close));
+    };
     const correct = h("button", { type: "button", class: "secondary", disabled: true, click }, t("Correct the text"));
-    const correction = typedFor(ticket) === undefined ? correct : this._correction(ticket, text, letters);
-    return h("div", {}, hint, h("div", { class: "row" }, buttons), text && correction);
+    const choices = h("div", {}, hint, votes, text && correct);
+    if (text && typedFor(ticket) !== undefined) click();
+    return choices;
   }
 
-  _correction(ticket, text, letters) {
+  _correction(ticket, text, letters, close) {
     const { area, element } = transcriptField(typedFor(ticket) ?? text, letters);
     area.addEventListener("input", () => keepTyped(CORRECTION, { ticket, text: area.value }));
     const click = reporting("listen-status", async () => {
       await this._vote({ ticket, verdict: "keep", text: area.value }); // if this fails, the text stays
       return this._next();
     });
-    return h("div", {}, element, h("button", { type: "button", click }, t("Save my text")));
+    const save = h("button", { type: "button", click }, t("Save my text"));
+    const discard = h(
+      "button",
+      { type: "button", class: "secondary", click: () => close(editor) },
+      t("Discard my text"),
+    );
+    const editor = h("div", {}, element, h("div", { class: "row" }, save, discard));
+    return editor;
   }
 
   /** Let the listener vote, once they have heard all recordings of the clip. */

@@ -74,7 +74,8 @@ export function audioField({ shape: [maxSamples] }, _saved, onTaken, status = "a
   function showRecording(elapsed) {
     if (button.className !== "recording") button.textContent = t("Speak now, then tap to stop");
     button.className = "recording";
-    const text = t("{elapsed} of {seconds} seconds", { elapsed: Math.floor(elapsed), seconds: Math.floor(seconds) });
+    const shown = Math.floor(Math.min(elapsed, seconds));
+    const text = t("{elapsed} of {seconds} seconds", { elapsed: shown, seconds: Math.floor(seconds) });
     clock.replaceChildren(h("progress", { max: seconds, value: elapsed, "aria-label": text }), text);
     clock.classList.toggle("bad", seconds - elapsed < Math.min(WARNING_SECONDS, seconds / 4));
   }
