@@ -47,6 +47,8 @@ def record_all(page: Page) -> list[str]:
     page.get_by_role("button", name="Continue").tap()
     read = []
     for count in range(1, len(SENTENCES) + 1):
+        if read:  # the count rises before the next sentence is shown
+            expect(page.locator("#prompt .cell")).not_to_have_text(read[-1])
         read.append(page.locator("#prompt .cell").inner_text())
         sound = audio.encode(tone(700 * count, 1))
         page.get_by_label("Pick a recording").set_input_files({"name": "a", "mimeType": "audio/wav", "buffer": sound})
