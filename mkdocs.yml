@@ -59,6 +59,7 @@ nav:
       - how-to/volunteer.md
       - how-to/sponsor-a-job.md
       - how-to/collect-data.md
+      - how-to/judge-answers.md
       - how-to/contribute-data.md
       - how-to/review.md
       - how-to/compute-on-a-phone.md

@@ -10,7 +10,8 @@ from harness import lots
 from harness.lots import Corpus, Lot
 from hydra_node.campaigns.reference import locate_models, read_located
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
-from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
+from hydra_validator.scoring.results import RevealedSubmission, SubmissionScore
+from hydra_validator.scoring.score import score_campaign
 
 REFERENCE, LOT, POPULATION = 500, 200, 4000
 

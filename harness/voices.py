@@ -17,8 +17,9 @@ from hydra_node.datasets.audio import SAMPLE_RATE, Clip
 from hydra_node.datasets.columns import Column
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
+from hydra_validator.scoring.results import RevealedSubmission, SubmissionScore
 from hydra_validator.scoring.rule import ORDINARY
-from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
+from hydra_validator.scoring.score import score_campaign
 
 Change = Callable[[Clip, np.random.Generator], Clip]
 SYNTHESIZER = "espeak-ng"

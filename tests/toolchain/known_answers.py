@@ -23,7 +23,8 @@ from hydra_node.datasets.columns import Column
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.system.hub_timeouts import limit_hub_timeouts
-from hydra_validator.scoring.score import RevealedSubmission, score_campaign
+from hydra_validator.scoring.results import RevealedSubmission
+from hydra_validator.scoring.score import score_campaign
 
 WORDS = "the my parcel is late has not come where can I log in password lost thank you größe ọjà 你好 soon again"
 LABEL = Column("label", "category", "label", names=("a", "b", "c"))

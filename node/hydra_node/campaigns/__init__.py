@@ -3,6 +3,7 @@
 - **Opening.** A `request` says what to collect. It has a *reference set*, which is the sponsor's clean examples against
   which validators score submissions, or *prompts*, such as sentences to read aloud, or both. `reference`, `prompts`,
   `sentences` and `free_speech` read and check these. `invitations` and `invitation_links` admit trusted contributors.
+  `judging` opens a campaign in which people judge the `answer_pairs` of a file or of models.
 - **Submitting.** `stages` is the state machine of commit and reveal. `contributing` drives it for a wallet, and the
   package `gateway` for browsers.
 - **Following.** `follow` has `intake` record the submissions, checks and scores in the collection that `reviews` finds.

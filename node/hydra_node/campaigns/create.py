@@ -106,6 +106,7 @@ class PlannedCampaign(NamedTuple):
     terms: CampaignTerms
     inputs: CampaignInputs
     models: Mapping[str, tuple[str, Mapping[str, Path]]]
+    has_own_title: bool
 
     def publish(self, ipfs: Blocks) -> CampaignPolicy:
         """Add the campaign's models, prompts and examples to IPFS, and return the policy that names them. Blocking."""
@@ -142,15 +143,14 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         _require_own_host(session, "answers that are spoken freely")
         default_title = wording.FREE_SPEECH_TITLES[view.columns[0].kind]
         session.note("the answers are trained on once confirmed people have written them down on their phones")
-    default_license = GROUP_ONLY if session.host_key else PUBLIC_LICENSE
-    policy = _first_policy(request, view, lineage, default_title, default_license)
+    policy = first_policy(session, request, view, lineage, default_title)
     wanted, item_bytes = _estimate_items(session, request, prompts, examples)
     wants = parse_wants(request.wants, view)
 
     # 2. If an equal request has opened a campaign, follow that one.
     client = session.signer
     paths = ("reference", "prompts", "encoder", "language_model")
-    chosen = {"details": False, "license_name": "" if policy.license == default_license else policy.license}
+    chosen = {"details": False, "license_name": "" if policy.license == _default_license(session) else policy.license}
     key = request_key(request, client.currency, *paths, reference=identity, prompts=prompt_source, **chosen)
     resumed = resume_opening(session, key)
     if resumed:
@@ -161,16 +161,26 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     inputs = CampaignInputs(policy.replace(wants=wants), examples, prompts, wanted, item_bytes)
     planned = plan_campaign(session, request, inputs, session.note)
     _note_reference(session, planned.policy, examples, has_prompts=bool(request.prompts))
-    _confirm(session, planned.policy, planned.offer, planned.terms)
+    confirm(session, planned)
 
     # 4. Publish the inputs, escrow the reward, and follow the campaign.
-    def publish(ipfs: Blocks, report: Listener) -> int:
-        number = escrow_reward(client, ipfs, planned.publish(ipfs), planned.offer, planned.terms, key=key)
-        details = {"campaign": number, "reward_wei": planned.offer.reward, "resumed": False}
-        report(Notice(f"campaign {number} is open", Topic.CAMPAIGN_CREATED, job=number, details=details))
-        return number
+    return open_and_follow(session, partial(publish_planned, session, planned, key), wait=wait)
 
-    return open_and_follow(session, publish, wait=wait)
+
+def publish_planned(session: Session, planned: PlannedCampaign, key: str, ipfs: Blocks, report: Listener) -> int:
+    """Publish a planned campaign, escrow its reward under an idempotency `key`, and return its ID. Blocking."""
+    number = escrow_reward(session.signer, ipfs, _titled(session, planned, ipfs), planned.offer, planned.terms, key=key)
+    details = {"campaign": number, "reward_wei": planned.offer.reward, "resumed": False}
+    report(Notice(f"campaign {number} is open", Topic.CAMPAIGN_CREATED, job=number, details=details))
+    return number
+
+
+def _titled(session: Session, planned: PlannedCampaign, ipfs: Blocks) -> CampaignPolicy:
+    """Publish a campaign's inputs, and return its policy. A default title gets the ID that the campaign will have."""
+    policy = planned.publish(ipfs)
+    if planned.has_own_title:
+        return policy
+    return policy.replace(title=wording.numbered(policy.title, session.signer.escrow.job_count() + 1))
 
 
 def open_for_archive(session: Session, request: CampaignRequest) -> Collection:
@@ -186,14 +196,14 @@ def open_for_archive(session: Session, request: CampaignRequest) -> Collection:
     client = session.signer
     key = request_key(request, client.currency, "reference", "archive", reference=identity)
     resumed = resume_opening(session, key)
-    policy = _first_policy(request, view, lineage, wording.ARCHIVE_TITLE, GROUP_ONLY)
+    policy = first_policy(session, request, view, lineage, wording.ARCHIVE_TITLE)
     inputs = CampaignInputs(policy, examples, None, MIN_DEFAULT_ITEMS, _AUDIO_BYTES_PER_SECOND)
     planned = plan_campaign(session, replace(request, encoder="none"), inputs, note=lambda _about_uploads: None)
     if not resumed:
         session.confirm(f"Let every confirmed person on your page hear the recordings of '{policy.title}'?")
 
     def open_and_close(ipfs: Blocks) -> Collection:
-        published = planned.publish(ipfs)
+        published = _titled(session, planned, ipfs)
         number = resumed or escrow_reward(client, ipfs, published, planned.offer, planned.terms, key=key)
         client.history.refresh()
         collection = rounds.open_collection(collections, client, ipfs, number, published)
@@ -220,8 +230,12 @@ def _require_own_host(session: Session, subject: str) -> Collections:
     return collections
 
 
-def _first_policy(
-    request: CampaignRequest, view: RowView, lineage: Lineage, default_title: str, default_license: str
+def _default_license(session: Session) -> str:
+    return GROUP_ONLY if session.host_key else PUBLIC_LICENSE
+
+
+def first_policy(
+    session: Session, request: CampaignRequest, view: RowView, lineage: Lineage, default_title: str
 ) -> CampaignPolicy:
     """Return a campaign's policy as far as its request decides it."""
     return CampaignPolicy.from_fields(
@@ -230,7 +244,7 @@ def _first_policy(
         columns=view.columns,
         reference_lineage=lineage,
         price_wei=1,  # decided by `plan_campaign`, with the other terms that need the chain
-        license=request.license_name or default_license,
+        license=request.license_name or _default_license(session),
         consent=request.consent,
         max_items=request.max_items or items.MAX_ITEMS,
     )
@@ -257,11 +271,10 @@ def plan_campaign(
         "usual_item_bytes": capacity.usual_item_bytes,
         "price_wei": terms.price,
         "languages": languages,
-        "reference_counts": count_reference(view, inputs.policy.wants, examples),
+        "reference_counts": () if view.has_judgments else count_reference(view, inputs.policy.wants, examples),
     }
-    return PlannedCampaign(
-        CampaignPolicy.from_fields(**inputs.policy.to_dict() | decided), offer, terms, inputs, models
-    )
+    policy = CampaignPolicy.from_fields(**inputs.policy.to_dict() | decided)
+    return PlannedCampaign(policy, offer, terms, inputs, models, has_own_title=bool(request.title))
 
 
 def open_and_follow(session: Session, publish: Callable[[Blocks, Listener], int], *, wait: bool) -> int:
@@ -339,6 +352,9 @@ def _read_reference(session: Session, request: CampaignRequest, source: str) -> 
     if not request.reference:
         return free_speech.QUESTIONS if request.questions else SPEECH_VIEW, (), Lineage()
     with datasets.open_source(session, source, request.columns) as table:
+        if table.has_pairs:
+            remedy = "to have people judge them, pass the file as --pairs instead"
+            raise InvalidOptionError(f"{table.name} has pairs of answers, which cannot be examples", remedy=remedy)
         answered = free_speech.read_examples(table, has_questions=request.questions) if request.prompts else None
         if request.questions and not (answered and answered[0] == free_speech.QUESTIONS):
             remedy = "call that column question, or pass --hours instead of --reference"
@@ -474,8 +490,9 @@ def seconds_until_pay(client: ChainClient, offer: Offer) -> int:
     return settling_seconds(offer.window, appeal_seconds, finality_seconds(client))
 
 
-def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: CampaignTerms) -> None:
-    client = session.signer
+def confirm(session: Session, planned: PlannedCampaign) -> None:
+    """Tell the sponsor the terms of a planned campaign, and raise HydraError unless the sponsor agrees."""
+    client, policy, offer, terms = session.signer, planned.policy, planned.offer, planned.terms
     amount = client.currency.format
     session.note(
         f"capacity: {terms.max_total_items:,} items in {terms.max_submissions} submissions of up to {terms.max_items:,}"
@@ -487,7 +504,8 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
     if session.host_key is not None:
         session.note("everybody who has joined the host's page can contribute, each up to a tenth or two equal shares")
     elif terms.invited_only:
-        session.note("only invited people can contribute (see: hydra-node campaign invite); --open admits anybody")
+        alternative = "" if policy.view.has_judgments else "; --open admits anybody"
+        session.note(f"only invited people can contribute (see: hydra-node campaign invite){alternative}")
     else:
         session.note(
             f"an uninvited contributor pays {amount(terms.stranger_fee)} or more a submission, and earns no bonus"

@@ -12,6 +12,7 @@ from hydra_node.campaigns.snapshots import (
     add_payloads,
     describe_left_out,
     read_collection,
+    store_preferences,
     store_transcribed,
 )
 from hydra_node.chain.bindings.events import JobEnded, Revealed, Revoked
@@ -29,7 +30,7 @@ from hydra_node.collection.review.submissions import Review
 from hydra_node.collection.selection import count_withdrawn, select_items
 from hydra_node.collection.state import Upload
 from hydra_node.collection.tables import CollectionTables
-from hydra_node.datasets import campaign_manifest
+from hydra_node.datasets import campaign_manifest, judgments
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME, Manifest, Reference, load_reference
 from hydra_node.errors import HydraError
 from hydra_node.escrow.committee import recovery_for
@@ -45,6 +46,7 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.job_files import pin_result
+from hydra_node.protocol.secrecy import is_secret
 from hydra_node.protocol.settlements import explain_missing_result
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
@@ -197,6 +199,7 @@ async def _build(client: ChainClient, host: Host, campaign: int, config: Config,
     await asyncio.to_thread(client.history.refresh)
     policy, index, screened, scores, _ = await _receive(client, host, campaign, config, report)
     collection, history = index.collection, client.history
+    _require_unsealed(client, campaign, policy)
 
     def is_wanted(upload: Upload) -> bool:
         # A chain that is reorganized or restored forgets submissions, which nobody could then withdraw.
@@ -219,6 +222,9 @@ async def _build(client: ChainClient, host: Host, campaign: int, config: Config,
     if not manifest.entries:
         raise CampaignFailedError(f"all items of campaign {campaign} are left out ({reasons})", remedy=remedy)
     manifest = await asyncio.to_thread(_without_withdrawn, client, host, campaign, manifest, report, home=config.home)
+    if collection.terms.has_judgments:
+        _report_undecided(client, campaign, manifest, 0, report)
+        return await asyncio.to_thread(store_preferences, host, index, manifest, left_out, report)
     manifest = await asyncio.to_thread(add_payloads, host, collection, manifest, report)
     if left_out:
         text = f"left out {pluralize(left_out.total(), 'item')} ({reasons}); {remedy}"
@@ -235,6 +241,16 @@ async def _build(client: ChainClient, host: Host, campaign: int, config: Config,
         )
     report(Notice(text, Topic.DATASET_BUILT, job=campaign, details={"cid": str(cid), "items": len(manifest)}))
     return cid
+
+
+def _is_sealed(client: ChainClient, campaign: int, policy: CampaignPolicy) -> bool:
+    return judgments.are_sealed(policy.columns) and is_secret(client.history, campaign)
+
+
+def _require_unsealed(client: ChainClient, campaign: int, policy: CampaignPolicy) -> None:
+    if _is_sealed(client, campaign, policy):
+        remedy = f"to wait for its end, run: {client.command(f'job wait {campaign}')}"
+        raise CampaignFailedError(f"campaign {campaign} has no dataset until it has closed", remedy=remedy)
 
 
 def _report_undecided(client: ChainClient, campaign: int, manifest: Manifest, marked: int, report: Listener) -> None:
@@ -277,7 +293,11 @@ async def _receive(client: ChainClient, host: Host, campaign: int, config: Confi
         if result:
             scores = await asyncio.to_thread(_store_result, host, campaign, result)
             await asyncio.to_thread(intake.take_scores, collection, campaign, scores)
-        is_whole = await intake.store_payloads(host, index, campaign, report, is_final=result is not None)
+        if _is_sealed(client, campaign, policy):
+            report(Notice("the judgments stay secret until the campaign closes, so nobody can copy them", job=campaign))
+            is_whole = False
+        else:
+            is_whole = await intake.store_payloads(host, index, campaign, report, is_final=result is not None)
 
     member = host.node.admission.own_entry if host.node.admission else None
     is_sponsor = member is not None and member.account == lifecycle.opening_event(client.history, campaign).sponsor

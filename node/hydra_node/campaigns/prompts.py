@@ -73,13 +73,30 @@ def open_prompts(
                 raise ValueError(f"it exceeds {MAX_PROMPTS_BYTES:,} bytes")
         own = dataclasses.replace(own, by_line=True, encoding=options.encoding)
     with datasets.open_source(session, source, own) as table:
-        if table.lineage.origins:
-            # An answer repeats its prompt, and has only its own submission as its origin.
-            raise InvalidDataError(
-                "a campaign's items cannot be prompts, because their contributors could no longer withdraw them",
-                remedy="if they have agreed to that, save the items with `hydra-node dataset pull`, and name the file",
-            )
+        require_no_contributors(table)
         return read_prompts(table, view, reference, details=details)
+
+
+def require_no_contributors(table: Table) -> None:
+    """Raise InvalidDataError if a table of prompts has rows that people have given to a campaign."""
+    if table.lineage.origins:
+        # An answer repeats its prompt, and has only its own submission as its origin.
+        raise InvalidDataError(
+            "a campaign's items cannot be prompts, because their contributors could no longer withdraw them",
+            remedy="if they have agreed to that, save the items with `hydra-node dataset pull`, and name the file",
+        )
+
+
+def require_size(name: str, posted: Sequence[Item]) -> None:
+    """Raise InvalidDataError if the prompts from the source `name` are too many for one campaign."""
+    size = sum(len(prompt) + items.OVERHEAD_BYTES for prompt in posted)
+    most = min(items.MAX_ITEMS, len(posted) * MAX_PROMPTS_BYTES // max(1, size))
+    if len(posted) > most:
+        raise InvalidDataError(
+            f"{name} has {len(posted):,} prompts",
+            expected=f"at most about {most:,} of this size",
+            remedy="divide them among several campaigns",
+        )
 
 
 def read_prompts(table: Table, view: RowView, reference: Sequence[Item], *, details: bool = False) -> Prompts:
@@ -127,13 +144,7 @@ def _post(name: str, report: Report, read: Prompts, reference: Sequence[Item]) -
     posted = tuple(sorted(set(found), key=items.item_hash))
     if len(posted) < len(found):
         report(f"left out {pluralize(len(found) - len(posted), 'repeated prompt')}")
-    size = sum(len(prompt) + items.OVERHEAD_BYTES for prompt in posted)
-    if size > MAX_PROMPTS_BYTES:
-        raise InvalidDataError(
-            f"{name} has {len(posted):,} prompts",
-            expected=f"at most about {len(posted) * MAX_PROMPTS_BYTES // size:,} of this size",
-            remedy="divide them among several campaigns",
-        )
+    require_size(name, posted)
     prompts = Prompts(view, read.names, posted)
     _refuse_blank(name, prompts)
     fitted = RowView(tuple(_with_room(column, prompts, reference) for column in view.columns))

@@ -51,7 +51,8 @@ def plan_checks(
         to a speech campaign, because the quality of a recording is measured without examples.
     """
     is_unjudged = bool(options.prompts) and is_reference_too_small(view, reference)
-    if view.has_free_speech:  # the encoder only tells whether a recording says its sentence
+    # The encoder only tells whether a recording says its sentence, and judges are compared with each other.
+    if view.has_free_speech or view.has_judgments:
         return tuple(options.languages), {}
     if view.modality == "audio":
         located = locate_models(view, options.encoder, options.language_model, note)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 from msgspec import Meta
 
 from hydra_node.chain.amounts import Amount
+from hydra_node.datasets import judgments
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.campaigns import wording
@@ -37,6 +38,19 @@ class CampaignRequest(Options):
 
     It is a file or folder as for `HostedCollection.add_recordings`.
     """
+    pairs: Annotated["Source", COMMON] = ""
+    """Prompts with two answers each, of which people pick the better: a table with prompt, answer_a and answer_b.
+
+    Its columns model_a and model_b, if it has them, stay on this computer, and the review compares those models.
+    """
+    answers_from: Annotated[Sequence[str], COMMON] = ()
+    """Model that answers the `prompts` twice, for people to judge: a job's number, a folder or a published name. Give
+    two models to have them compared blindly."""
+    answer_tokens: Annotated[int, Meta(ge=1, le=8192)] = 256
+    """The most tokens in an answer that a model writes for people to judge."""
+    groups: Annotated[Sequence[str], Flag("--group")] = ()
+    """What to ask each judge of answers once, such as "region", or "region=coast,hills" with suggestions. The review
+    shows where such groups disagree."""
     wants: Annotated[Sequence[str], Flag("--want", common=True)] = ()
     """Groups to ask for, such as "Older women: sex=Female,age>65 +50%". Conditions name a column or the class.
     The title is optional, as is the bonus, which invited contributors earn within
@@ -62,7 +76,7 @@ class CampaignRequest(Options):
     """Tokens to escrow, such as 1000. What is not spent is refunded. Required on a public chain. Default on a hosted
     network: a quarter of a credit for each item."""
     title: Annotated[str, COMMON] = ""
-    """Short description of the requested data. Default: "Sentences to read aloud" with `hours`, or "training data"."""
+    """Short description of the requested data. Default: its kind and the campaign's number."""
     instructions: Annotated[str, COMMON] = ""
     """What contributors should know before they collect."""
     columns: ReadOptions = field(default_factory=ReadOptions)
@@ -78,7 +92,8 @@ class CampaignRequest(Options):
     """Statement that contributors must accept."""
     items: Annotated[int | None, Meta(ge=MIN_ITEMS), COMMON] = None
     """How many items you want. An ordinary one earns the reward, less the validators' fee, divided by this number.
-    Default: as many as fill the `hours`, or else the number of prompts or of reference items, but at least 100."""
+    Default: as many as fill the `hours`, three for each pair of answers, or else the number of prompts or of reference
+    items, but at least 100."""
     invited_only: Annotated[bool | None, Flag("--invited-only/--open")] = None
     """Accept submissions only from invited contributors, or from anybody. Default: open, unless validators cannot
     check a column or there are prompts."""
@@ -98,6 +113,19 @@ class CampaignRequest(Options):
     request_id: str = ""
     """Repeating a request resumes its campaign. To escrow a second reward, give a new name here."""
 
+    @property
+    def is_judging(self) -> bool:
+        """Whether the campaign asks people to judge pairs of answers."""
+        return bool(self.pairs or self.answers_from)
+
+    def judge_groups(self) -> dict[str, tuple[str, ...]]:
+        """Parse `groups`, and return the suggested answers by the name of each question."""
+        parts = (each.partition("=") for each in self.groups)
+        return {
+            name.strip(): tuple(dict.fromkeys(filter(None, map(str.strip, names.split(",")))))
+            for name, _, names in parts
+        }
+
     def _validate(self) -> None:
         from hydra_node.campaigns.data_sources import check_source
         from hydra_node.datasets.readers.parsing import frames  # --help should not wait for pyarrow
@@ -108,12 +136,34 @@ class CampaignRequest(Options):
                     f"invalid --language {code!r}",
                     expected="two or three letters, as in en or sw",
                 )
-        for name in ("reference", "prompts"):
+        for name in ("reference", "prompts", "pairs"):
             source = getattr(self, name)
             check_source(name, source)
             if frames.is_in_memory(source):  # a DataFrame has no truth value
                 object.__setattr__(self, name, frames.to_frame(source))
-        self._require_subject()
+        if self.is_judging:
+            self._check_judging()
+        else:
+            self.reject_changed("a campaign that has neither --pairs nor --answers-from", "groups", "answer_tokens")
+            self._require_subject()
+
+    def _check_judging(self) -> None:
+        others = ("reference", "hours", "questions", "archive", "wants", "encoder", "language_model")
+        self.reject_changed("answers to judge", *others, "text_bytes", "image_size")
+        if self.pairs:
+            self.reject_changed("--pairs", "prompts", "answers_from", "answer_tokens")
+        elif not self.prompts:
+            raise InvalidOptionError(
+                "--answers-from needs prompts to answer", remedy="pass a file of them as --prompts"
+            )
+        if len(self.answers_from) > 2:
+            raise InvalidOptionError(f"--answers-from names {len(self.answers_from)} models", expected="one or two")
+        if self.invited_only is False:
+            what = "--open cannot be used with answers to judge, since one person's wallets would agree with each other"
+            raise InvalidOptionError(what, remedy="remove it, and see: hydra-node campaign invite")
+        for name in self.judge_groups():
+            if not name or name in judgments.RESERVED_NAMES:
+                raise InvalidOptionError(f"invalid --group {name!r}", expected="another name, such as region")
 
     def _require_subject(self) -> None:
         if self.archive:
@@ -128,6 +178,7 @@ class CampaignRequest(Options):
             remedy = "to have sentences read aloud, pass --prompts and --hours; or pass clean examples as --reference"
             if self.prompts:
                 remedy = "to have them read aloud, pass --hours; or answer one yourself, and pass that as --reference"
+                remedy += "; or, to have a model's answers judged, pass --answers-from"
             raise InvalidOptionError("the campaign does not say what to collect", remedy=remedy)
         if not self.reference and (self.text_bytes or self.image_size):
             raise InvalidOptionError("--text-bytes and --image-size have no effect without --reference")

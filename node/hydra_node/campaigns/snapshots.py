@@ -6,10 +6,10 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from hydra_node.collection import transcribed
+from hydra_node.collection import judged, preferences, transcribed
 from hydra_node.collection.files import DamagedFileError
 from hydra_node.collection.folder import Collection
-from hydra_node.collection.index import Tally, final_index
+from hydra_node.collection.index import ItemIndex, Tally, final_index
 from hydra_node.collection.selection import select_items
 from hydra_node.datasets import campaign_manifest, items
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
@@ -42,6 +42,8 @@ async def read_collection(session: Session, report: Listener, collection: Collec
     empty = Manifest(**{name: getattr(terms, name) for name in names}, rule="", entries=())
     manifest, left_out = await asyncio.to_thread(select_items, final_index(collection), empty)
     async with WalletNode(session).unconnected() as host:
+        if terms.has_judgments:
+            return await asyncio.to_thread(store_preferences, host, final_index(collection), manifest, left_out, report)
         if transcribed.needs_own_dataset(collection):
             return await store_transcribed(
                 host, collection, manifest, left_out, home=session.config.home, report=report
@@ -84,6 +86,36 @@ async def store_transcribed(
     cid, count = stored
     text = f"dataset {cid}: {pluralize(count, 'recording')} with a checked text"
     report(Notice(text, Topic.DATASET_BUILT, job=number, details={"cid": str(cid), "items": count}))
+    return cid
+
+
+def store_preferences(
+    host: Host, index: ItemIndex, manifest: Manifest, left_out: Counter[str], report: Listener
+) -> Cid:
+    """Store the preference pairs that a collection's judgments give, report what they lack, and return their CID.
+
+    `manifest` has the judgments that the review keeps, and `left_out` counts the others by the reason. Blocking.
+
+    Raises:
+        CampaignFailedError: No answer has won, and none was written.
+    """
+    number, kept = index.collection.number, {entry.submission for entry in manifest.entries}
+    pairs, guesses = judged.add_up(index.collection.state, (each for each in index.listed() if each.submission in kept))
+    rows, undecided = preferences.list_preferences(pairs)
+    omissions = {
+        "judgment": left_out + Counter({"that are no better than guesses": guesses.total()}),
+        "pair": undecided,
+    }
+    lacks = [f"{pluralize(each.total(), noun)} ({describe_left_out(each)})" for noun, each in omissions.items() if each]
+    if not rows:
+        reasons = f"left out {' and '.join(lacks)}" if lacks else "no judgment has been accepted"
+        raise CampaignFailedError(f"campaign {number} has no preference pairs: {reasons}")
+    if lacks:
+        report(Notice(f"left out {' and '.join(lacks)}", job=number))
+    cid = preferences.write_dataset(host.ipfs, manifest, rows)
+    written = sum(each.agreement is preferences.Agreement.WRITTEN for each in rows)
+    text = f"dataset {cid}: {pluralize(len(rows), 'preference pair')}, {written:,} of them with a written answer"
+    report(Notice(text, Topic.DATASET_BUILT, job=number, details={"cid": str(cid), "items": len(rows)}))
     return cid
 
 

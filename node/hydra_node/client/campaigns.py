@@ -58,7 +58,7 @@ class Campaign(EscrowHandle[Dataset]):
 
         Args:
             data: A file, a folder, its CID in IPFS, a DataFrame or a `datasets.Dataset`, with items like the
-                campaign's reference.
+                campaign's reference, or with the filled-in rows from `pairs`.
             columns: Which of its columns are which, if their names differ from the reference's.
             invitation: A link from the sponsor. An invitation of this wallet's address applies by itself.
             wait: Whether to return only once the data is scored and paid.
@@ -77,6 +77,33 @@ class Campaign(EscrowHandle[Dataset]):
         source = kubo.local_copy(self._session, str(data)) if isinstance(data, str | Path) else to_frame(data)
         number = workflow.submit(self._session, self._latest, source, reading, invitation=invitation, wait=wait)
         return Submission(self._session, number)
+
+    def pairs(
+        self, count: int | None = None, *, out: str | Path | None = None, invitation: str = ""
+    ) -> list[dict[str, str]]:
+        """Return the pairs of answers that the campaign needs this wallet to judge, as rows to fill in and `submit`.
+
+        A row has `pair`, `prompt`, `answer_a` and `answer_b`. Set its `choice` to "a", "b" or "tie". You may also write
+        a better answer into `own_answer`, and name your group in any further column.
+
+        Args:
+            count: The most rows. Default: as many as your invitation covers.
+            out: A new .csv or .jsonl file to which the rows are also written.
+            invitation: A link from the sponsor. An invitation of this wallet's address applies by itself.
+
+        Raises:
+            HydraError: The campaign has no answers to judge, or takes no more from this wallet.
+        """
+        from hydra_node.campaigns.contributing import sheets
+        from hydra_node.campaigns.invitation_links import invitation_key
+
+        if count is not None and count < 1:
+            raise InvalidOptionError(f"count is {count}", expected="at least 1")
+        link_key = invitation_key(invitation, self._latest).address if invitation else ""
+        rows = sheets.fetch_sheet(self._session, self._latest, count, link_key)
+        if out is not None:
+            sheets.write_sheet(rows, Path(out).expanduser())
+        return rows
 
     def invite(
         self, address: str | None = None, *, max_items: int | None = None, gateway: str = ""
@@ -154,6 +181,11 @@ def create_campaign(session: Session, request: CampaignRequest, *, wait: bool) -
     from hydra_node.campaigns.prompts import ArchiveAsPromptsError
 
     require_type("request", request, CampaignRequest)
+    if request.is_judging:
+        from hydra_node.campaigns.judging import open_judging
+        from hydra_node.jobs.answering import answer_chats
+
+        return Campaign(session, open_judging(session, request, partial(answer_chats, session), wait=wait))
     if not request.archive:
         try:
             return Campaign(session, open_campaign(session, request, wait=wait))

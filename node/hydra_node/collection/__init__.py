@@ -13,4 +13,5 @@ collection, which may have many.
 - **What follows the record**, by way of `following` and `ranking`: `index` and `part_index` have the sums and lists
   that pages show, and `tables` writes the CSV files. Nothing flows back from them.
 - **Datasets.** `selection` lists the items that count, and `transcribed` adds the recordings that people wrote down.
+  `judged` adds up judgments of answers by pair, and `preferences` makes rows for DPO of those.
 """

@@ -8,6 +8,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from hydra_node.datasets import judgments
 from hydra_node.datasets.campaign_manifest import Correction
 from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.lineage import Lineage
@@ -55,6 +56,11 @@ class Terms(_Entry, frozen=True, kw_only=True):
     def has_texts(self) -> bool:
         """Whether contributors write texts or chat messages, which then need checking for hate speech."""
         return any(column.kind in ("text", "messages") for column in self.contributed_columns)
+
+    @property
+    def has_judgments(self) -> bool:
+        """Whether contributors judge pairs of answers."""
+        return judgments.are_judgments(self.columns)
 
     @property
     def has_recordings(self) -> bool:
@@ -144,6 +150,12 @@ class PromptsChanged(_Entry, frozen=True, kw_only=True, tag="prompts"):
     added: tuple[StoredRow, ...] = ()
     retired: tuple[int, ...] = ()
     restored: tuple[int, ...] = ()
+
+
+class AnswerModels(_Entry, frozen=True, kw_only=True, tag="models"):
+    """Which models have written the two answers of each pair, by its hexadecimal `pair_key`. No judge may learn it."""
+
+    pairs: dict[str, tuple[str, str]]
 
 
 class AboutUpload(_Entry, frozen=True, kw_only=True):
@@ -401,4 +413,5 @@ class Erased(msgspec.Struct, frozen=True):
 
 TextEntry = Archived | ArchiveRemoved | Drafted | Written | AuthorsIgnored
 UploadEntry = Items | Arrived | Submitted | Assessed | Screened | Decided | Voted | VoteCast | UploadWithdrawn
-Entry = Terms | Examples | Closed | NextRound | Round | PromptsChanged | ConsentSpoken | UploadEntry | TextEntry
+_SponsorEntry = Terms | Examples | Closed | NextRound | Round | PromptsChanged | AnswerModels | ConsentSpoken
+Entry = _SponsorEntry | UploadEntry | TextEntry

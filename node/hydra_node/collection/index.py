@@ -195,7 +195,8 @@ class ItemIndex(RecordFollower):
         account = upload.received.contributor
         person = (upload.submitted.invitation if upload.submitted else account, account)
         # The categories that a model reads are left out, since a table can have hundreds of them.
-        groups = [each.name for each in terms.columns if each.kind == "category" and each.role in ("label", "unused")]
+        roles = ("unused",) if terms.has_judgments else ("label", "unused")
+        groups = [each.name for each in terms.columns if each.kind == "category" and each.role in roles]
         prompted = [each.name for each in terms.columns if each.kind == "text" and terms.prompted == (each.name,)]
         tallies[Tally.STORED][None] += sign * len(upload.rows)
         for item, found in zip(indexed.items, upload.findings.items, strict=True):

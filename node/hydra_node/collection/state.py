@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from hydra_node.collection import files
 from hydra_node.collection.entries import (
+    AnswerModels,
     Archived,
     ArchiveRemoved,
     Arrived,
@@ -159,6 +160,7 @@ class CollectionState:
         prompts: All prompts that were ever offered, by their index.
         retired: The indices of those that no longer are.
         prompt_changes: How often the prompts have changed.
+        answer_models: The models behind the pairs that people judge; see `AnswerModels`.
         uploads: The uploads by their number, including the withdrawn ones.
         unerased: The rows of the withdrawn uploads of which the record still has texts, by the upload's number. Those
             of replaced examples are under 0.
@@ -181,6 +183,7 @@ class CollectionState:
     prompts: tuple[StoredRow, ...] = ()
     retired: frozenset[int] = frozenset()
     prompt_changes: int = 0
+    answer_models: dict[str, tuple[str, str]] = field(default_factory=dict)
     uploads: dict[int, Upload] = field(default_factory=dict)
     unerased: dict[int, tuple[StoredRow, ...]] = field(default_factory=dict)
     commitments: dict[tuple[str, str], int] = field(default_factory=dict)
@@ -218,7 +221,7 @@ class CollectionState:
                 self._replace_examples(entry)
             case Closed() | NextRound() | Round():
                 self._schedule(entry)
-            case PromptsChanged():
+            case PromptsChanged() | AnswerModels():
                 self._change_prompts(entry)
             case Arrived():
                 self._receive(entry, content)
@@ -345,7 +348,10 @@ class CollectionState:
             self.unerased[0] = (*self.unerased.get(0, ()), *self.examples.rows)
         self.examples = entry
 
-    def _change_prompts(self, entry: PromptsChanged) -> None:
+    def _change_prompts(self, entry: PromptsChanged | AnswerModels) -> None:
+        if isinstance(entry, AnswerModels):
+            self.answer_models = entry.pairs
+            return
         for index, row in enumerate(entry.added, len(self.prompts)):
             self._by_prompt[self._prompt_key(row)] = index
         self.prompts += entry.added

@@ -40,6 +40,7 @@ from hydra_node.hosting.network import HostedNetwork
 from hydra_node.ipfs.atomic_files import atomic_create
 from hydra_node.jobs.kept_models import model_folder
 from hydra_node.jobs.kept_texts import NGRAMS_PATTERN, TEXTS_FILE
+from hydra_node.jobs.named_models import parse_model_name
 from hydra_node.jobs.records import load_record, save_record
 from hydra_node.jobs.request import JobRequest
 from hydra_node.models.exported.script import script_placeholders
@@ -175,6 +176,8 @@ class CreateCampaign(PageAction, tag="collect"):
     The campaign asks for recordings of the sentences in the uploaded file `prompts`, or for more items like those in
     the uploaded `reference`. A warning about that file stops the action, unless `accepts_warnings` is set. If
     `spoken_freely`, the prompts are questions, pictures or recordings to answer. An upload `archive` is written down.
+    People judge the answers in the upload `pairs`, or those that the one or two models give to the prompts. A model is
+    a job's number or a published name, since any other name could be a folder on this computer.
     """
 
     opens_job = keeps_files = True
@@ -189,6 +192,9 @@ class CreateCampaign(PageAction, tag="collect"):
     days: int = 7
     accepts_warnings: bool = False
     spoken_freely: bool = False
+    first_model: str = ""
+    second_model: str = ""
+    group: str = ""
     columns: _Columns = msgspec.field(default_factory=_Columns)
 
     def run(self, client: Client, folder: Path) -> dict[str, Any]:
@@ -198,6 +204,11 @@ class CreateCampaign(PageAction, tag="collect"):
             questions=self.spoken_freely and prompts.lower().endswith((".txt", ".csv", ".tsv", ".xlsx")),
             archive=uploaded(folder, "archive"),
             reference=uploaded(folder, "reference"),
+            pairs=uploaded(folder, "pairs"),
+            answers_from=[
+                _require_named(each.strip()) for each in (self.first_model, self.second_model) if each.strip()
+            ],
+            groups=[self.group] if self.group.strip() else [],
             columns=self.columns.to_options(),
             title=self.title,
             instructions=self.instructions,
@@ -211,6 +222,12 @@ class CreateCampaign(PageAction, tag="collect"):
         )
         with erasing_outdated_archive(folder), enclosed_uploads(folder):
             return {"campaign": client.create_campaign(request).number}
+
+
+def _require_named(model: str) -> str:
+    if not model.isdecimal() and isinstance(parse_model_name(model), Path):
+        raise HydraError(f"there is no model {model!r}", expected="a job's number, or OWNER/NAME on Hugging Face")
+    return model
 
 
 class PlanJob(PageAction, tag="plan"):

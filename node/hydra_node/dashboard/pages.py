@@ -28,6 +28,7 @@ from hydra_node.dashboard.collections import (
     own_collections,
 )
 from hydra_node.dashboard.copies import selection_digest
+from hydra_node.dashboard.judging import describe_judging
 from hydra_node.dashboard.tasks import SavedTask, TaskState, TaskStatus
 from hydra_node.dashboard.view import ChainView
 from hydra_node.dashboard.wording import without_flags
@@ -278,12 +279,14 @@ def _contributions(view: ChainView, number: int) -> dict[str, Any] | None:
     index = view.index_of(number)
     if index is None:
         return None
-    review = Review(index, view.names)
+    review, collection = Review(index, view.names, view.is_hosted), index.collection
+    is_judged_here = collection.terms.has_judgments and collection.state.sponsor in view.wallets
     people = sorted(review.people(), key=lambda each: -each.kept)
     return {
         "has_recordings": index.collection.terms.has_recordings,
         "people": [asdict(each) | {"name": view.name(each.contributor or each.invitation)} for each in people],
         "groups": review.groups()[:MAX_GROUPS],
+        "judging": describe_judging(review) if is_judged_here else None,
     }
 
 

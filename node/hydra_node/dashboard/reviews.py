@@ -15,6 +15,7 @@ from hydra_node.collection.review import display
 from hydra_node.collection.review.screening import LIMITS, count_unmoderated
 from hydra_node.collection.review.submissions import PAGE_ITEMS, Review, ReviewedItem, ReviewedSubmission
 from hydra_node.collection.status import ItemState, ItemVerdict
+from hydra_node.dashboard.judging import describe_disagreements
 from hydra_node.datasets.campaign_manifest import correctable_columns
 from hydra_node.ipfs.blocks import Blocks
 from hydra_node.web.server import json_response, parse_query, read_json
@@ -38,6 +39,7 @@ class _Change(msgspec.Struct, forbid_unknown_fields=True):
 class _Selection(msgspec.Struct, forbid_unknown_fields=True):
     submission: int | None = None
     doubted: bool = False  # the items of all submissions
+    disagreements: bool = False  # the pairs of answers on which people disagree
     state: ItemState | None = None
     start: Annotated[int, msgspec.Meta(ge=0)] = 0
 
@@ -52,6 +54,7 @@ class ReviewApi:
         names: Returns the contributors' names, by address.
         on_change: Called with a campaign's ID after each decision about it. It may block.
         blocks: Has the rejected items that a collection does not store.
+        groups: Returns a further group of each person who judges answers, by address. It may block.
     """
 
     index_of: Callable[[int], ItemIndex | None]
@@ -59,6 +62,7 @@ class ReviewApi:
     names: Callable[[], Mapping[str, str]]
     on_change: Callable[[int], None] = lambda _campaign: None
     blocks: Blocks | None = None
+    groups: Callable[[], Mapping[str, str]] = dict
 
     def routes(self) -> list[web.RouteDef]:
         path = "/jobs/{job:[0-9]{1,18}}/review"
@@ -96,7 +100,10 @@ class ReviewApi:
         if number is not None:
             submissions.append(review.submission(number))
         names = {each.submission: review.name_of(review.submission(each.submission).contributor) for each in items}
+        disagreements = selection.disagreements and describe_disagreements(review, self.groups(), selection.start)
         return {
+            "has_judgments": terms.has_judgments,
+            "disagreements": disagreements,
             "totals": review.totals(),
             "submissions": [_submission(each) | {"name": review.name_of(each.contributor)} for each in submissions],
             "items": [_item(terms, each) | {"name": names[each.submission]} for each in items],

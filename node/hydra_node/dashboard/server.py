@@ -29,6 +29,7 @@ from hydra_node.dashboard.actions import CreateCampaign, ExportDataset, PageActi
 from hydra_node.dashboard.chat import ChatApi
 from hydra_node.dashboard.collections import describe_changes
 from hydra_node.dashboard.group import describe_group
+from hydra_node.dashboard.judging import groups_by_code
 from hydra_node.dashboard.reviews import ReviewApi
 from hydra_node.dashboard.sentences import SentenceApi
 from hydra_node.dashboard.tasks import AnyAction, SavedTask, TaskRunner
@@ -40,12 +41,14 @@ from hydra_node.errors import HydraError
 from hydra_node.events import DashboardStarted, Listener
 from hydra_node.gateway.server import listen_url, load_certificate
 from hydra_node.hosting.certificate import ensure_certificate
+from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.network import HostedNetwork
 from hydra_node.ipfs.blockstore.offline import StoreClient
 from hydra_node.networks.own_host import own_collections
 from hydra_node.p2p.address import parse_listen
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
+from hydra_node.session.own_host import HOST_FOLDER
 from hydra_node.storage.withdrawals import network_name
 from hydra_node.system import filesystem
 from hydra_node.web.server import WebServer, json_response, parse_json
@@ -273,7 +276,9 @@ def run_dashboard(client: Client, *, web: str = WEB, keystores: Sequence[Path] =
             runner = TaskRunner(folder, session.config.environment())
             stack.enter_context(runner.running())
             await asyncio.to_thread(delete_copies_of_other_chains, runner)
-            reviews = ReviewApi(watcher.index_of, wallets, watcher.names, runner.expire, StoreClient(host.store))
+            groups = partial(groups_by_code, HostFolder(home / HOST_FOLDER)) if session.host_key else dict
+            blocks = StoreClient(host.store)
+            reviews = ReviewApi(watcher.index_of, wallets, watcher.names, runner.expire, blocks, groups)
             server = Dashboard(client, watcher, runner, reviews, key)
             async with server.running(address, port, tls) as chosen:
                 url = f"{listen_url(address, chosen, secure=tls is not None)}#key={key}"

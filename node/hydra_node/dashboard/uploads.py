@@ -7,7 +7,7 @@ from aiohttp import BodyPartReader, MultipartReader
 
 from hydra_node.errors import HydraError
 
-FIELDS = ("prompts", "reference", "data", "input", "archive", "consent_sound")
+FIELDS = ("prompts", "pairs", "reference", "data", "input", "archive", "consent_sound")
 """The names of the fields in the dashboard's forms through which a user can upload files."""
 MAX_FILES = 200_000
 _DISK_SHARE = 3  # a file is stored again when it is imported, and again as samples

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, Protocol
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from hydra_node.datasets import items, sealed
+from hydra_node.datasets import items, judgments, sealed
 from hydra_node.datasets.columns import Column, check_columns, to_node
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.datasets.lineage import DataTerms, Lineage, RowOrigin, RowSpan
@@ -277,7 +277,12 @@ def load_entry(client: ContentSource, columns: Sequence[Column], entry: Manifest
 
 
 def correctable_columns(columns: Sequence[Column]) -> dict[str, Column]:
-    """Return the columns that a sponsor can correct, by name: texts, such as transcripts, and class labels."""
+    """Return the columns that a sponsor can correct, by name: texts, such as transcripts, and class labels.
+
+    Of a judgment, only the written answer can be corrected, since a vote is its judge's own.
+    """
+    if judgments.are_judgments(columns):
+        return {each.name: each for each in columns if each.name == judgments.WRITTEN}
     used = [each for each in columns if each.role != "unused"]
     return {each.name: each for each in used if each.kind == "text" or (each.kind, each.role) == ("category", "label")}
 

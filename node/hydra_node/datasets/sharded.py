@@ -79,6 +79,7 @@ class _Manifest(msgspec.Struct, tag=_FORMAT, tag_field="format", forbid_unknown_
     license: str
     partitions: tuple[_Partition, ...]
     lineage: Lineage | None = None
+    selection: str = ""
 
 
 class DatasetReader(ABC):
@@ -90,7 +91,10 @@ class DatasetReader(ABC):
         lineage: Who gave the rows, and on what terms.
         license_name: The licenses of those terms, as one expression.
         nbytes: The size of the download, as the manifest declares it.
+        selection: If the rows are from a campaign, a digest of its review that no withdrawal changes. Otherwise "".
     """
+
+    selection = ""
 
     def __init__(self, cid: Cid, columns: tuple[Column, ...], lineage: Lineage, nbytes: int, parts: list[int]) -> None:
         self.cid = cid
@@ -233,16 +237,17 @@ def write(
     *,
     license_name: str,
     lineage: Lineage | None = None,
+    selection: str = "",
 ) -> Cid:
     """Store rows in IPFS as a pinned dataset of Parquet shards, and return its CID. The rows are streamed.
 
     The CID depends only on the input and on the version of pyarrow. Rows that come from other datasets have a
-    `lineage`, whose terms readers take in place of `license_name`.
+    `lineage`, whose terms readers take in place of `license_name`. See `DatasetReader` for the `selection`.
 
     Raises:
         InvalidDataError: There are no rows, or a row is too large or does not fit the columns.
     """
-    return _write_tables(ipfs, columns, _gather(columns, rows), license_name, lineage)
+    return _write_tables(ipfs, columns, _gather(columns, rows), license_name, lineage, selection=selection)
 
 
 def write_batches(
@@ -261,7 +266,13 @@ def write_batches(
 
 
 def _write_tables(
-    ipfs: Blocks, columns: Sequence[Column], tables: Iterable[Any], license_name: str, lineage: Lineage | None
+    ipfs: Blocks,
+    columns: Sequence[Column],
+    tables: Iterable[Any],
+    license_name: str,
+    lineage: Lineage | None,
+    *,
+    selection: str = "",
 ) -> Cid:
     check_columns(columns)
     shards = _encode_shards(tables, limit=max(SHARD_BYTES, _COLUMN_BYTES * len(columns)))
@@ -278,6 +289,8 @@ def _write_tables(
         node = {"format": _FORMAT, "columns": to_node(columns), "license": license_name, "partitions": links}
         if lineage:
             node["lineage"] = msgspec.to_builtins(lineage)
+        if selection:
+            node["selection"] = selection
         return ipfs.put_large_node(node)
 
 
@@ -346,6 +359,7 @@ class _ParquetDataset(DatasetReader):
     def __init__(self, content: ContentSource, cid: Cid, manifest: _Manifest) -> None:
         self._content = content
         self._partitions = manifest.partitions
+        self.selection = manifest.selection
         nbytes = sum(partition.nbytes for partition in self._partitions)
         lineage = manifest.lineage or Lineage((DataTerms(manifest.license),))
         super().__init__(cid, manifest.columns, lineage, nbytes, [each.rows for each in self._partitions])
@@ -391,6 +405,7 @@ class CampaignDataset(DatasetReader):
 
     def __init__(self, content: ContentSource, cid: Cid, manifest: Manifest) -> None:
         self.manifest = manifest
+        self.selection = manifest.selection
         self._content = content
         counts = [len(entry.accepted) for entry in manifest.entries]
         if manifest.reference:

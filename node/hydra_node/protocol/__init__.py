@@ -8,7 +8,8 @@ of a job from the contracts' events, so that every participant reaches the same 
 - `terms` chooses and checks the reward, fee and deadlines that both kinds share.
 - `settlements` reads the result on which validators have voted, and `claims` turns that result into tokens.
 - `learning_curve` is the record of the training loss within such a result.
-- `access` decides which member of a hosted network may download which file.
+- `access` decides which member of a hosted network may download which file, and `secrecy` keeps judges of answers on a
+  public chain from reading each other's.
 - `scoring_models` runs the pretrained models with which validators score data.
 
 This package may import `compute`, `chain` and the layers below them, but no role.

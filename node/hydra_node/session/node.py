@@ -416,6 +416,10 @@ class WalletNode:
                     from hydra_node.protocol.access import BlockAccess
 
                     host.exchange.allows = BlockAccess(host, client).allows
+                elif not guest:
+                    from hydra_node.protocol.secrecy import guard_seals
+
+                    guard_seals(host, client)
                 if config.announce:
                     await asyncio.to_thread(peer_discovery.announce, client, host.identity, host.address)
                 await stack.enter_async_context(peer_discovery.discover_peers(host.node, client))

@@ -196,9 +196,7 @@ def apply_withdrawals(
         InvalidDataError: No row is left.
     """
     data = sharded.open_dataset(ipfs, cid)
-    identity = str(cid)
-    if isinstance(data, sharded.CampaignDataset):
-        identity = data.manifest.selection or identity
+    identity = data.selection or str(cid)
     origins = data.lineage.origins
     withdrawn = find_withdrawn(client, data.lineage, report, collections) if origins else set()
     holders = _Holders(collections, data.lineage)

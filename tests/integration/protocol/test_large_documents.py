@@ -19,7 +19,7 @@ from hydra_node.protocol.campaigns.scores import MAX_SUBMISSIONS
 from hydra_node.protocol.jobs.job_files import pin_result
 from hydra_validator.committee.retention import pin_for_job, pin_permanently
 from hydra_validator.scoring import report
-from hydra_validator.scoring.score import CampaignScore, SubmissionScore
+from hydra_validator.scoring.results import CampaignScore, SubmissionScore
 from tests.support.ipfs.datasets import VIEW, entry_of, item_of
 
 pytestmark = pytest.mark.slow

@@ -6,7 +6,7 @@ import numpy as np
 from sklearn.datasets import load_digits
 
 from hydra_node.datasets.items import Item
-from hydra_validator.scoring.score import RevealedSubmission
+from hydra_validator.scoring.results import RevealedSubmission
 from tests.support.items import array_view, make_item
 
 VIEW = array_view((8, 8), classes=10, scale=16.0)

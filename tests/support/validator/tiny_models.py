@@ -9,7 +9,8 @@ from hydra_node.campaigns.reference import locate_models, read_located
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
-from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
+from hydra_validator.scoring.results import CampaignScore, RevealedSubmission
+from hydra_validator.scoring.score import score_campaign
 from tests.support.items import array_view, make_item, text_view
 from tests.support.training.pretrained import save_model
 from tests.support.validator.digits_campaign import digits

@@ -22,7 +22,8 @@ from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.table_conversion import infer_columns, nonblank_items
 from hydra_node.protocol.campaigns.wanted_groups import WantedGroup, parse_wants
-from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
+from hydra_validator.scoring.results import CampaignScore, RevealedSubmission
+from hydra_validator.scoring.score import score_campaign
 from tests.support.commands import save
 
 

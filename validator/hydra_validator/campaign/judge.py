@@ -29,6 +29,7 @@ from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolic
 from hydra_node.protocol.campaigns.prompt_assignment import serve_answer_counts
 from hydra_node.protocol.campaigns.prompts import MAX_PROMPTS_BYTES
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
+from hydra_node.protocol.secrecy import find_source
 from hydra_node.protocol.terms import InvalidTermsError
 from hydra_node.system import extras, filesystem
 from hydra_node.system.sandbox.process import SandboxFailedError
@@ -55,7 +56,8 @@ from hydra_validator.committee.retention import job_folder, pin_after_proof, pin
 from hydra_validator.committee.votes import proposal_of
 from hydra_validator.events import ValidatorTopic
 from hydra_validator.scoring import report
-from hydra_validator.scoring.score import MAX_REFERENCE, CampaignScore, InvalidReferenceError, seed_of
+from hydra_validator.scoring.results import CampaignScore
+from hydra_validator.scoring.score import MAX_REFERENCE, InvalidReferenceError, seed_of
 
 MIN_STALL_SECONDS, MAX_STALL_SECONDS = 15.0, 300.0
 DOUBT_PERCENT = 1
@@ -344,7 +346,7 @@ class CampaignJudge(Judge):
                 scoring = SandboxedScoring(scheduler, self.job_id, policy, host.ipfs, self._features_folder)
                 async with scheduler.paid() if self.job.started_at else scheduler.trial():
                     await scoring.count_reference()
-                self._loaded = Payloads(host, scoring, stall)
+                self._loaded = Payloads(host, scoring, stall, partial(find_source, self._history))
             return self._loaded
 
     async def _fetch_models(self, policy: CampaignPolicy) -> None:

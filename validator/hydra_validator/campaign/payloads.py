@@ -6,8 +6,9 @@ happen on other machines, so it is not the contributor's fault, and costs no bon
 """
 
 import asyncio
+import contextlib
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 
 import msgspec
@@ -15,8 +16,9 @@ import msgspec
 from hydra_node.chain.bindings.events import Committed, Invited, Revealed, Revoked
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
+from hydra_node.datasets import judgments
 from hydra_node.datasets.errors import MalformedSubmissionError
-from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore import seals, tags
 from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
@@ -126,6 +128,7 @@ class Payloads:
         host: The peer that fetches and stores blocks.
         scoring: The campaign's policy, and the means to start its sandboxes.
         stall_seconds: How long a download may wait for one block.
+        find_source: Does what `secrecy.find_source` does, given a submission's ID.
 
     Attributes:
         held: The submissions that this validator can judge, each with its payload's CID or its fault.
@@ -135,8 +138,15 @@ class Payloads:
             cut short.
     """
 
-    def __init__(self, host: Host, scoring: SandboxedScoring, stall_seconds: float) -> None:
+    def __init__(
+        self,
+        host: Host,
+        scoring: SandboxedScoring,
+        stall_seconds: float,
+        find_source: Callable[[int], int] = lambda _submission: 0,
+    ) -> None:
         self.scoring = scoring
+        self._find_source = find_source
         self.held: dict[Reveal, StoredSubmission] = {}
         self.attempted: set[Reveal] = set()
         self.withheld: set[Reveal] = set()
@@ -236,7 +246,8 @@ class Payloads:
     async def _attempt(self, reveal: Reveal) -> None:
         blocks: list[Cid] = []
         try:
-            submission = await self.load(reveal, blocks)
+            async with self._sealing(reveal):
+                submission = await self.load(reveal, blocks)
             if not submission.fault:
                 # This pin outlasts the campaign, since the contributor may be offline when the dataset is built.
                 await pin_after_proof(self._host, self.scoring.job_id, blocks[0], reveal.payer)
@@ -249,6 +260,28 @@ class Payloads:
             await self._keep_invalid(blocks)
         self._blocks[reveal] = blocks
         self.held[reveal] = submission
+
+    @contextlib.asynccontextmanager
+    async def _sealing(self, reveal: Reveal) -> AsyncIterator[None]:
+        """Seal a payload that may hold secret judgments before it arrives, and unseal it if it proves to be none.
+
+        Anybody can reveal any CID. That must neither keep this validator from serving some other file, nor make it
+        fetch and publish what somebody else has given to another campaign.
+        """
+        store, has_secrets = self._host.store, judgments.are_sealed(self.scoring.policy.columns)
+        taken_from = await asyncio.to_thread(self._find_source, reveal.id)
+        campaign = taken_from or (self.scoring.job_id if has_secrets else 0)
+        if not campaign or self._fault_on_chain(reveal) or await asyncio.to_thread(store.has, Cid.parse(reveal.cid)):
+            yield
+            return
+        cid, is_harmless = Cid.parse(reveal.cid), False
+        await asyncio.to_thread(seals.seal, store, cid, campaign)
+        try:
+            yield
+            is_harmless = not (taken_from or self._answered.get(reveal))
+        finally:
+            if is_harmless or not store.has(cid):
+                seals.unseal(store, cid)
 
     async def _keep_invalid(self, blocks: Sequence[Cid]) -> None:
         # Raw links keep the same blocks without following their children, which may be missing or undecodable.

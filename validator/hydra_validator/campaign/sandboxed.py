@@ -32,15 +32,8 @@ from hydra_node.system.sandbox.process import Sandbox, SandboxFailedError
 from hydra_validator.campaign.kernels import compile_kernels
 from hydra_validator.committee.scheduler import LIBRARY_BYTES, SandboxScheduler
 from hydra_validator.scoring import rule
-from hydra_validator.scoring.score import (
-    NO_MODELS,
-    CampaignScore,
-    CampaignScorer,
-    RevealedSubmission,
-    SubmissionScore,
-    check_reference,
-    score_campaign,
-)
+from hydra_validator.scoring.results import CampaignScore, RevealedSubmission, SubmissionScore
+from hydra_validator.scoring.score import NO_MODELS, check_reference, new_scorer, score_campaign
 
 if TYPE_CHECKING:
     from hydra_validator.scoring.sound.measures import ClipMeter
@@ -347,7 +340,7 @@ class _CheckerState:
     def __init__(self, policy: bytes, cache: str) -> None:
         self.ipfs = PipedClient()
         self.policy = CampaignPolicy.from_bytes(policy)
-        self.scorer = CampaignScorer(seed=0, **_scorer_options(self.ipfs, self.policy, cache))
+        self.scorer = new_scorer(seed=0, **_scorer_options(self.ipfs, self.policy, cache))
 
     def measure(self, found: Sequence[items.Item], scored: SubmissionScore) -> dict[int, ClipMeasures]:
         """Return the measures of a submission's well-formed recordings, by their places."""

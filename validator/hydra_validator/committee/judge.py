@@ -24,6 +24,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Event, Listener
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.custody import Custody
+from hydra_node.protocol.secrecy import guard_seals
 from hydra_validator.committee.scheduler import SandboxScheduler
 from hydra_validator.watch import ChainMonitor
 
@@ -135,6 +136,7 @@ class Services:
         """Return the services for a running peer, which begins to tell contributors if it holds their submissions."""
         services = cls(ChainMonitor(client, report), host, report, device)
         services.custody.serve(host)
+        guard_seals(host, client)
         return services
 
     def report_job(self, job_id: int, event: Event) -> None:

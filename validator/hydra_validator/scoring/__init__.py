@@ -11,8 +11,10 @@ caches. `item_scorer` then asks three questions about each item:
   `flag_rates` decides how many flagged items to reject.
 - Is it needed? `item_scorer` measures how little the reference has of its kind.
 
-`rule` turns the verdicts into scores, `pay` turns scores into tokens, and `report` writes the document on which
-validators vote. `linalg` and `neighbors` provide reproducible arithmetic.
+A campaign in which people judge answers has no reference set. `judges` compares its people with each other instead.
+
+`results` has the verdicts' types, `rule` turns them into scores, and `pay` turns scores into tokens. `report` writes
+the document on which validators vote. `linalg` and `neighbors` provide reproducible arithmetic.
 
 Start at `score.score_campaign`, and then read `item_scorer.ItemScorer.score`. This package uses no network.
 """

@@ -28,8 +28,8 @@ from hydra_node.protocol.campaigns.scores import (
 from hydra_node.protocol.campaigns.wanted_groups import MAX_EXTRA_PERCENT
 from hydra_node.system.schema import Document
 from hydra_validator.scoring.pay import Claim, InvitedPlace, Purchase, divide_budget
-from hydra_validator.scoring.rule import BUCKETS, NAME, ORDINARY, OVER_BUDGET, REASONS
-from hydra_validator.scoring.score import CampaignScore, SubmissionScore
+from hydra_validator.scoring.results import CampaignScore, SubmissionScore
+from hydra_validator.scoring.rule import BUCKETS, ORDINARY, OVER_BUDGET
 
 Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
@@ -157,7 +157,7 @@ def build(
         appeal: The rewards after a challenger was reimbursed, if a jury has done that.
     """
     entries = [
-        _entry(entry, payloads[entry.submission_id], purchase)
+        _entry(entry, payloads[entry.submission_id], purchase, score.reasons)
         for entry, purchase in zip(score.submissions, purchases(about, payloads, score), strict=True)
     ]
     tree = RewardTree(about.job_id, _rewards(entries, appeal))
@@ -169,11 +169,11 @@ def build(
         "round": about.round_id,
         "budget": str(about.budget),
         "price": str(about.price),
-        "rule": NAME,
+        "rule": score.rule,
         "challenger": appeal.challenger if appeal else "",
         "seed": about.seed,
         "reference": about.reference,
-        "reasons": list(REASONS),
+        "reasons": list(score.reasons),
         "submissions": [entry.to_dict() for entry in entries],
         "groups": [list(group) for group in score.groups],
         "leaves": tree.leaves(),
@@ -222,15 +222,15 @@ def verify(document: object, root: bytes, total: int) -> ScoringReport:
     return report
 
 
-def _entry(entry: SubmissionScore, payload: PayloadRef, purchase: Purchase) -> _Entry:
-    reasons = bytearray(REASONS.index(reason) for reason in entry.reasons)
+def _entry(entry: SubmissionScore, payload: PayloadRef, purchase: Purchase, known: Sequence[str]) -> _Entry:
+    reasons = bytearray(known.index(reason) for reason in entry.reasons)
     for place in entry.unchecked:
         reasons[place] = UNCHECKED
     # The dataset follows from the buckets, so it has no item that the sponsor did not buy.
     buckets = bytearray(entry.buckets)
     for place in purchase.unpaid:
         buckets[place] = 0
-        reasons[place] = REASONS.index(OVER_BUDGET)
+        reasons[place] = known.index(OVER_BUDGET)
     fields = {
         "id": entry.submission_id,
         "contributor": entry.contributor.lower(),

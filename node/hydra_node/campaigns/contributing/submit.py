@@ -29,7 +29,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.datasets import items, merkle
+from hydra_node.datasets import items, judgments, merkle
 from hydra_node.errors import HydraError
 from hydra_node.escrow.committee import wait_for_committee
 from hydra_node.escrow.documents import fetch_policy
@@ -47,6 +47,7 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import InvalidScoresError
 from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.protocol.jobs.registration import committee_peers
+from hydra_node.protocol.secrecy import seal_payload
 from hydra_node.session.operation import report_if_canceled
 from hydra_node.system.terminal import pluralize
 
@@ -68,6 +69,7 @@ class PreparedSubmission:
         admission: The conditions to which the contributor has agreed. None accepts those that apply when it commits.
         only_resume: Whether the contributor has agreed only to continue an earlier submission, and to pay for no new
             one.
+        is_secret: Whether only validators may get the items while the campaign is open; see `secrecy`.
     """
 
     payload: bytes
@@ -75,6 +77,7 @@ class PreparedSubmission:
     item_count: int
     admission: Admission | None = None
     only_resume: bool = False
+    is_secret: bool = False
 
     def reveal_args(self, cid: str) -> RevealArgs:
         """Return the values that a contributor discloses on chain after it has announced a submission by its hash.
@@ -114,7 +117,8 @@ def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], name: str
         raise HydraError(f"{name} has {len(found)} items", expected=f"at most {policy.max_items}")
     items.check(policy.columns, found)
     hashes = [items.item_hash(item) for item in found]
-    return PreparedSubmission(payload=items.pack(found), items_root=merkle.root(hashes), item_count=len(found))
+    is_secret = judgments.are_sealed(policy.columns)
+    return PreparedSubmission(items.pack(found), merkle.root(hashes), len(found), is_secret=is_secret)
 
 
 def new_opening(
@@ -223,6 +227,8 @@ class Submitter:
             raise NotRevealedError(
                 "the submission has just lost its place", remedy="submit the data again, to see the current terms"
             )
+        if prepared.is_secret:
+            await asyncio.to_thread(seal_payload, self._host, self._client, self._campaign, Cid.parse(opening.cid))
         cid = await asyncio.to_thread(self._host.ipfs.add, prepared.payload)
         self._served[cid] = prepared.payload
         await asyncio.to_thread(self._secrets.put, self._name(opening), asdict(opening))

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+from hydra_node.campaigns.contributing import sheets
 from hydra_node.campaigns.contributing.admission import Admission, find_admission, redemption_message
 from hydra_node.campaigns.contributing.submit import PreparedSubmission, Submitter, forget_submission, prepare_items
 from hydra_node.campaigns.invitation_links import invitation_key
@@ -15,6 +16,7 @@ from hydra_node.chain.contracts.actions import max_submission_fee, submission_fe
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.datasets import judgments
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError
@@ -27,6 +29,7 @@ from hydra_node.escrow.committee import recovery_for
 from hydra_node.events import Listener, Notice, Scored
 from hydra_node.funds.account import require_tokens
 from hydra_node.protocol.access import describe_readers
+from hydra_node.protocol.campaigns.agreement import ADVISED_JUDGMENTS
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
 from hydra_node.protocol.campaigns.row_view import RowView
@@ -60,7 +63,11 @@ def submit(
             submitter = Submitter(host, client, node.secrets(), campaign, report)
             policy = await submitter.policy()
             prompts = await asyncio.to_thread(download_prompts, host.ipfs, policy) if policy.prompts else None
-            found = await asyncio.to_thread(read_items, table, policy.view, prompts)
+            if prompts and policy.view.has_judgments:
+                salt = judgments.salt_from(client.derive_secret(f"judgment-salt/{campaign}"))
+                found = await asyncio.to_thread(sheets.read_sheet, table, prompts, salt)
+            else:
+                found = await asyncio.to_thread(read_items, table, policy.view, prompts)
             prepared = await asyncio.to_thread(prepare_items, policy, found, table.name)
             return policy, prepared, await submitter.is_committed(prepared)
 
@@ -74,7 +81,8 @@ def submit(
             return number
 
     reading = replace(columns, keep_marks=True)  # a transcript must stay equal to the campaign's prompt
-    with open_table(data, reading, session.note, publishes=True, pseudonyms=Pseudonyms(session.config.home)) as table:
+    pseudonyms = Pseudonyms(session.config.home)
+    with open_table(data, reading, session.note, publishes=True, pseudonyms=pseudonyms, to_judge=True) as table:
         client = session.signer
         policy, prepared, is_committed = session.run(prepare)
     if is_committed:
@@ -134,6 +142,11 @@ def _describe_expected_pay(
         f"an ordinary item earns up to {amount(policy.price_wei)}; {amount(items * policy.price_wei)} is set "
         f"aside for your {pluralize(items, 'item')}, and nobody who comes later can take it"
     )
+    if policy.view.has_judgments:
+        yield (
+            "judgments are paid for agreeing with other people's more than a guess would; with fewer than "
+            f"{ADVISED_JUDGMENTS} in all, that may not show"
+        )
     invitation = admission.invitation
     if invitation:
         most = amount(invitation.max_items * policy.price_wei)

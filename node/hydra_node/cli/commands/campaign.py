@@ -8,12 +8,15 @@ import segno
 import typer
 
 from hydra_node.campaigns.request import CampaignRequest
-from hydra_node.cli.console.options import NumberArgument
+from hydra_node.cli.console.options import InvitationOption, NumberArgument, read_invitation
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 
 if TYPE_CHECKING:
+    from hydra_node.collection.review.submissions import Review
     from hydra_node.protocol.campaigns.invitations import CampaignInvitation
+
+_SHOWN_PROMPTS, _SHOWN_CHARACTERS = 20, 100
 
 
 def create(
@@ -30,6 +33,8 @@ def create(
     Example: hydra-node campaign create --prompts sentences.txt --hours 10 --language yo
 
     Example: hydra-node campaign create --reference clean.npz --reward 1000 --title "handwritten digits"
+
+    Example: hydra-node campaign create --prompts questions.txt --answers-from 3 --answers-from 5
     """
     client.create_campaign(request, wait=wait)
 
@@ -88,6 +93,29 @@ def _show_invitation(output: Output, made: CampaignInvitation) -> None:
             output.note("append it to a gateway's URL, or save it in a file for: data submit --invitation FILE")
 
 
+def pairs(
+    number: NumberArgument,
+    out: Annotated[Path, typer.Option(help="New .csv or .jsonl file for the pairs.")],
+    *,
+    count: Annotated[int | None, typer.Option(min=1, help="Default: as many as your invitation covers.")] = None,
+    invitation: InvitationOption = None,
+    client: Client,
+    output: Output,
+) -> None:
+    """Download pairs of answers to judge in a spreadsheet.
+
+    Write a, b or tie into each row's column `choice`, and any better answer into `own_answer`. Then send the file with
+    `data submit`.
+
+    Example: hydra-node campaign pairs 1 --out pairs.csv
+    """
+    rows = client.campaign(number).pairs(count, out=out, invitation=read_invitation(invitation))
+    output.event("pairs", f"wrote {len(rows):,} pairs of answers to {out}", path=out, pairs=len(rows))
+    output.note(
+        f"write a, b or tie into the column choice, and run: hydra-node data submit --campaign {number} --file FILE"
+    )
+
+
 def review(
     number: NumberArgument,
     sheet: Annotated[Path | None, typer.Option(help="Write what each person gave and checked to this CSV.")] = None,
@@ -97,7 +125,8 @@ def review(
 ) -> None:
     """Download and list what a campaign has received, also while it is open.
 
-    It marks the submissions whose labels or answers contradict the others.
+    It marks the submissions whose labels or answers contradict the others. Of judged answers, it shows where groups
+    disagree, and which model wins.
     To see the items, and to drop, restore or correct them, use `hydra-node dashboard`.
 
     Example: hydra-node campaign review 1 --sheet people.csv
@@ -122,7 +151,31 @@ def review(
         if each.contradicts and not each.is_dropped:
             text = f"submission {each.number} contradicts {each.contradicts}: {each.comparison}"
             output.event("contradiction", text, submission=each.number, contradicts=each.contradicts)
+    _show_judgments(output, opened)
     output.note("to see the items, and to drop, restore or correct them, run: hydra-node dashboard")
+
+
+def _show_judgments(output: Output, opened: Review) -> None:
+    from hydra_node.collection.review.display import escape_invisible
+    from hydra_node.datasets.judgments import prompt_text
+
+    for account, count in opened.guessers().items():
+        text = f"left out {count:,} judgments of {opened.label_of(account)}, which are no better than guesses"
+        output.event("guesses", text, contributor=account, judgments=count)
+    for each in opened.model_shares():
+        interval = f"95% interval {each.low:.0%} to {each.high:.0%}, on {each.prompts:,} prompts"
+        text = f"{escape_invisible(each.model)} has {each.share:.0%} of the wins ({interval})"
+        output.event("model_share", text, **each._asdict())
+    contested = opened.disagreements()
+    by_prompt: dict[str, set[str]] = {}
+    for pair in (each for each in contested if each.opposed_groups):
+        by_prompt.setdefault(prompt_text(pair.prompt), set()).update(pair.opposed_groups)
+    if contested:
+        counts = f"{len(contested):,} of {len(opened.pairs()):,} pairs, and groups on {len(by_prompt):,} prompts"
+        output.note(f"people disagree on {counts}")
+    for prompt, groups in list(by_prompt.items())[: None if output.as_json else _SHOWN_PROMPTS]:
+        text = f"groups differ ({'; '.join(sorted(groups))}): {' '.join(prompt.split())[:_SHOWN_CHARACTERS]}"
+        output.event("disagreement", escape_invisible(text), prompt=prompt, groups=sorted(groups))
 
 
 def appeal(number: NumberArgument, client: Client) -> None:

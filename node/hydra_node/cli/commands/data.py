@@ -6,13 +6,11 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.chain.wallet.keystore import read_secret
 from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.cli.console.options import COLUMN_MAPPING, FORMATS
+from hydra_node.cli.console.options import COLUMN_MAPPING, FORMATS, InvitationOption, read_invitation
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file; or campaign:N.")]
@@ -23,7 +21,7 @@ def submit(
     file: Annotated[Path, typer.Option(help=f"Data to submit: {FORMATS}.")],
     *,
     columns: Annotated[ReadOptions, FlagsOf(ReadOptions, only=(*COLUMN_MAPPING, "personal_data"))],
-    invitation: Annotated[Path | None, typer.Option(help="File with your invitation link, which is secret.")] = None,
+    invitation: InvitationOption = None,
     wait: Annotated[bool, typer.Option(help="Also wait for the score and the pay.")] = False,
     client: Client,
     output: Output,
@@ -37,18 +35,11 @@ def submit(
     """
     from hydra_node.client.campaigns import Campaign
 
-    link = _read_link(invitation) if invitation else ""
+    link = read_invitation(invitation)
     chosen = Campaign(client.session, campaign)  # a bad file is reported before the chain is asked
     submission = chosen.submit(file, columns=columns, invitation=link, wait=wait)
     if wait:
         output.event("done", submission=submission.number)
-
-
-def _read_link(file: Path) -> str:
-    link = read_secret(file) if file.exists() else ""
-    if not link:  # the argument is not quoted, because it may be the link itself
-        raise HydraError("--invitation names no file with a link", remedy="save the link in a file, and pass its path")
-    return link
 
 
 def forget(

@@ -1,11 +1,12 @@
 """Arguments that several commands share, and checks that refuse an option which would have no effect."""
 
+from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from hydra_node.client.client import Client
-from hydra_node.errors import InvalidOptionError
+from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.session.config import read_setting
 
 NumberArgument = Annotated[int, typer.Argument(min=1, help="ID of the job or campaign.")]
@@ -84,3 +85,16 @@ def take_link_rpc(context: typer.Context, client: Client) -> str:
     reject_conflicts(context, "a link", "deployment", "bootstrap")
     client.session.reconfigure(rpc=read_setting(client.config.home, "rpc"))
     return context.params["rpc"] or ""
+
+
+InvitationOption = Annotated[Path | None, typer.Option(help="File with your invitation link, which is secret.")]
+
+
+def read_invitation(file: Path | None) -> str:
+    """Return the link in the file of an `InvitationOption`, or "" without a file. Raises HydraError if it has none."""
+    from hydra_node.chain.wallet.keystore import read_secret
+
+    link = read_secret(file) if file and file.exists() else ""
+    if file and not link:  # the argument is not quoted, because it may be the link itself
+        raise HydraError("--invitation names no file with a link", remedy="save the link in a file, and pass its path")
+    return link

@@ -63,7 +63,7 @@ def mark_contradictions(ipfs: Blocks, policy: CampaignPolicy, index: ItemIndex, 
     """
     collection, terms = index.collection, index.collection.terms
     has_recordings = any(column.kind == "audio" for column in terms.contributed_columns)
-    if has_recordings or not (policy.view.classes > 1 or terms.prompted):
+    if has_recordings or terms.has_judgments or not (policy.view.classes > 1 or terms.prompted):
         return
     uploads = {
         submission_number(each.submission, terms.campaign): each

@@ -7,6 +7,7 @@ from dataclasses import asdict, dataclass, field, fields
 from functools import lru_cache
 from pathlib import Path
 
+from hydra_node.collection import judged
 from hydra_node.collection.entries import Decided
 from hydra_node.collection.index import IndexedItem, IndexedUpload, ItemIndex, Tally
 from hydra_node.collection.review import decisions
@@ -14,7 +15,7 @@ from hydra_node.collection.review.marking import Comparisons, load_comparisons
 from hydra_node.collection.selection import row_check
 from hydra_node.collection.state import CollectionState, Upload, submission_id_of, submission_number
 from hydra_node.collection.status import DROP_REASONS, ItemState
-from hydra_node.datasets import audio, dates, images
+from hydra_node.datasets import audio, dates, images, judgments
 from hydra_node.datasets import items as item_codec
 from hydra_node.datasets.campaign_manifest import Correction, RowCheck, apply_corrections, correctable_columns
 from hydra_node.datasets.columns import Column, Row
@@ -210,6 +211,34 @@ class Review:
         largest_first = sorted(counts, key=lambda group: (-counts[group], group))
         return [(group, counts[group], _seconds(length[group])) for group in largest_first]
 
+    def pairs(self, groups: Mapping[str, str] | None = None) -> list[judged.JudgedPair]:
+        """Return the pairs of answers that people have judged, with their votes. Other campaigns have none.
+
+        Args:
+            groups: A further group for some contributors, by address, besides those that they have named themselves.
+        """
+        return self._add_up(groups).pairs
+
+    def disagreements(self, groups: Mapping[str, str] | None = None) -> list[judged.JudgedPair]:
+        """Return the `pairs` of which each answer has a vote. Those on which groups differ come first."""
+        return judged.find_disagreements(self.pairs(groups))
+
+    def model_shares(self) -> list[judged.ModelShare]:
+        """Return each model's share of the wins with its 95% interval, if people have compared different models."""
+        return judged.share_wins(self.pairs())
+
+    def guessers(self) -> dict[str, int]:
+        """Return the number of judgments that are left out as guesses although validators have not rejected them.
+
+        The keys are the judges' addresses. Validators reject such judgments only when a campaign has closed.
+        """
+        return dict(self._add_up(None).guesses)
+
+    def _add_up(self, groups: Mapping[str, str] | None) -> judged.JudgedPairs:
+        state = self._index.collection.state
+        version = self._index.digest(), state.texts.ignored, len(state.answer_models)
+        return _add_up(self._index, version, tuple((groups or {}).items()))
+
     def write_sheet(self, out: str | Path) -> None:
         """Write a new CSV file that says what each person has submitted and checked. See `people`.
 
@@ -365,6 +394,12 @@ class Review:
 _OF_PEOPLE = (Tally.SUBMITTED, Tally.KEPT, Tally.KEPT_LENGTH, Tally.VOTES)
 
 
+@lru_cache(maxsize=4)
+def _add_up(index: ItemIndex, _version: object, groups: tuple[tuple[str, str], ...]) -> judged.JudgedPairs:
+    uploads = index.listed() if index.collection.terms.has_judgments else []
+    return judged.add_up(index.collection.state, uploads, dict(groups))
+
+
 def check_correction(column: Column, value: str) -> None:
     """Raise InvalidDataError unless a text or the name of a class fits into a column."""
     item_codec.encode([column], {column.name: value})
@@ -376,6 +411,8 @@ def _decode(columns: Sequence[Column], item: item_codec.Item, corrections: Seque
         row = item_codec.decode(columns, apply_corrections(columns, item, corrections))
     except InvalidDataError:
         return None
+    if judgments.are_sealed(columns):
+        del row[judgments.SALT]
     for column in columns:
         if column.date and row[column.name] is not None:
             row[column.name] = dates.to_datetime(row[column.name])

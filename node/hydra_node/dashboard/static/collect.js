@@ -32,6 +32,8 @@ export function collect({ page, tasks }) {
   isAwaitingCampaign = task?.state === "running";
   update("collect-list", page.campaigns, () => page.campaigns.length > 0 && campaignList(page.campaigns));
   showDatasets(page.campaigns, tasks.datasets);
+  const jobs = [...page.jobs, ...page.earlier_models].map(({ number, title }) => [number, title ?? `Job ${number}`]);
+  update("collect-jobs", jobs, () => jobs.map(([value, title]) => h("option", { value }, title)));
   at("collect-heading").textContent = page.campaigns.length > 0 ? "Start another collection" : "What do you need?";
   showFormTask(form, "collect", task);
 }

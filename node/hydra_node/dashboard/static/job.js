@@ -5,6 +5,7 @@ import { campaignActions, campaignTiles, contributionTables, showReopening, with
 import { at, bdi, buttonBar, facts, h, hint, panel, paragraph, show, table, tile, tileList, update } from "./dom.js";
 import { showDrafts } from "./drafts.js";
 import { account, amount, capitalized, count, isHosted, named, percent, phase } from "./format.js";
+import { judgingPanels } from "./judging.js";
 import { outcome } from "./outcome.js";
 import { codeChooser, computersPanel, volunteerButton, waitingPeople } from "./people.js";
 import { besideOthers, modelPanel, showTryBox } from "./results.js";
@@ -100,6 +101,7 @@ function trainingJob(page, tasks, group) {
 function campaign(page, tasks, group) {
   const { number, is_open: isOpen, can_review: canReview, contributions } = page;
   part("model", page.groups, () => (!isHosted() || page.has_wants) && page.groups.length > 1 && groups(page.groups));
+  part("curves", contributions?.judging, () => contributions?.judging && judgingPanels(number, contributions.judging));
   if (!isHosted()) {
     const review = h("a", { class: "button", href: `#review/${number}` }, "Review the data");
     part("audits", page.pay, () => page.pay && payForData(page.pay));

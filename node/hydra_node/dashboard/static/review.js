@@ -1,9 +1,11 @@
 // The sponsor's review of a campaign: its submissions at #review/N, and the items of one at #review/N?submission=S.
 // #review/N?doubted=true lists the items of all submissions, the most doubted first.
+// #review/N?disagreements=true lists the pairs of answers on which people disagree.
 
 import { request } from "./api.js";
 import { at, bdi, disclosure, facts, h, hint, inlineRow, show, table, tile, tileList } from "./dom.js";
 import { account, count, named } from "./format.js";
+import { disagreementList } from "./judging.js";
 import { forgetTyped, keepTyped, typed } from "./typed.js";
 
 const LONG_TEXT_CHARACTERS = 300;
@@ -104,6 +106,10 @@ export class ReviewPage {
 
   #view(page) {
     if (this.#query.has("submission")) return this.#submission(page);
+    if (page.disagreements) {
+      const title = h("h2", {}, this.#link("All submissions", {}), " › Where people disagree");
+      return [title, disagreementList(page.disagreements), this.#pager(page.disagreements.total, page.page_size)];
+    }
     if (!this.#query.has("doubted")) return this.#submissions(page);
     const title = h("h2", {}, this.#link("All submissions", {}), " › Most doubted first");
     return [title, this.#items(page, page.totals, { doubted: true })];
@@ -128,7 +134,7 @@ export class ReviewPage {
     return h("p", { class: "panel bad" }, text, command);
   }
 
-  #submissions({ totals, submissions, limits, page_size: pageSize }) {
+  #submissions({ totals, submissions, limits, page_size: pageSize, has_judgments: hasJudgments }) {
     const total = (state) => count(totals[state]);
     const items = (state) => (submission) =>
       submission[state] ? this.#link(count(submission[state]), { submission: submission.number, state }) : "–";
@@ -147,7 +153,12 @@ export class ReviewPage {
         tile(STATES.dropped, total("dropped"), "by you or by listeners"),
         tile(STATES.rejected, total("rejected"), "by the automatic checks"),
       ),
-      h("p", { class: "row" }, this.#link("Most doubted first", { doubted: true }, { class: "button" })),
+      h(
+        "p",
+        { class: "row" },
+        this.#link("Most doubted first", { doubted: true }, { class: "button" }),
+        hasJudgments && this.#link("Where people disagree", { disagreements: true }, { class: "button" }),
+      ),
       h("div", { class: "panel" }, table("Submissions", columns, submissions)),
       this.#pager(totals.submissions, pageSize),
       hint("The automatic checks do not show that the labels and answers of invited people are right."),

@@ -16,12 +16,17 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.datasets import items
 from hydra_node.gateway.data import uploads
 from hydra_node.gateway.data.parts import UploadParts
-from hydra_node.gateway.data.previews import preview_row
+from hydra_node.gateway.data.previews import preview_pair, preview_row
 from hydra_node.gateway.data.relayer import Relayer
 from hydra_node.protocol.campaigns.budget_queue import intake_of
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.prompt_assignment import PromptAssignment, most_needed_prompts
+from hydra_node.protocol.campaigns.prompt_assignment import (
+    COUNT_OF_INVITED,
+    PromptAssignment,
+    most_needed_prompts,
+    next_pairs,
+)
 from hydra_node.protocol.campaigns.prompts import Prompts, hash_of
 from hydra_node.web.server import parse_json, parse_query
 
@@ -70,6 +75,8 @@ class CampaignApi(ABC):
         relayer: Follows the campaigns on the chain, and submits the uploads to them.
         catalog: Knows what the page offers.
     """
+
+    _count_of_person = COUNT_OF_INVITED  # what one person's answer adds to the catalog's `counts`
 
     def __init__(self, relayer: Relayer, catalog: Catalog) -> None:
         self._relayer = relayer
@@ -144,6 +151,7 @@ class CampaignApi(ABC):
             "modality": policy.view.modality,
             "columns": [uploads.describe_column(policy, column) for column in policy.columns],
             "has_prompts": policy.prompts is not None,
+            "has_judgments": policy.view.has_judgments,
             "prompts_cid": policy.prompts.cid if policy.prompts else "",
             "has_examples": bool(self._relayer.examples(policy)),
             "wanted_groups": len(policy.wants),
@@ -167,13 +175,15 @@ class CampaignApi(ABC):
         passed = await _read_list(request, set[Annotated[int, msgspec.Meta(ge=0, lt=2**31)]])
 
         def choose(prompts: Prompts, counts: bytes, place: PromptAssignment) -> list[dict[str, Any]]:
+            if prompts.view.has_judgments:
+                chosen = next_pairs(counts, self._count_of_person, place, count, passed)
+                previews = [preview_pair(prompts.row(each)) for each in chosen]
+            else:
+                chosen = most_needed_prompts(counts, place, count, passed, prompts.test_indices)
+                previews = [preview_row(prompts.columns, prompts.row(each), PROMPT_SIDE) for each in chosen]
             return [
-                {
-                    "index": each,
-                    "hash": hash_of(prompts.posted[each]),
-                    "cells": preview_row(prompts.columns, prompts.row(each), PROMPT_SIDE),
-                }
-                for each in most_needed_prompts(counts, place, count, passed, prompts.test_indices)
+                {"index": each, "hash": hash_of(prompts.posted[each]), "cells": cells}
+                for each, cells in zip(chosen, previews, strict=True)
             ]
 
         async with self._readers:

@@ -16,7 +16,7 @@ from typing import Any
 
 from PIL import Image
 
-from hydra_node.datasets import dates, items
+from hydra_node.datasets import dates, items, judgments
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.blocks import Blocks
@@ -55,6 +55,12 @@ def preview_row(columns: Sequence[Column], cells: items.Cells, max_side: int) ->
     """
     shown = [column for column in columns if column.role != "unused" and cells[column.name] is not None]
     return [{"name": column.name} | _preview(column, cells[column.name], max_side) for column in shown]
+
+
+def preview_pair(cells: items.Cells) -> list[Preview]:
+    """Convert a pair of answers into texts for the page: each turn of its prompt under its role, and the answers."""
+    turns = [{"name": each["role"], "text": each["content"]} for each in judgments.as_messages(cells[judgments.PROMPT])]
+    return [*turns, *({"name": name, "text": cells[name]} for name in (judgments.ANSWER_A, judgments.ANSWER_B))]
 
 
 def _preview(column: Column, value: Any, max_side: int) -> Preview:

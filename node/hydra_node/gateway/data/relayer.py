@@ -63,6 +63,7 @@ from hydra_node.protocol.campaigns.schedule import expected_pay_at
 from hydra_node.protocol.campaigns.scores import FULL_SCORE, Scores
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.registration import committee_peers
+from hydra_node.protocol.secrecy import seal_payload
 from hydra_node.protocol.terms import finality_seconds
 from hydra_node.web.cache import DocumentCache
 
@@ -128,6 +129,7 @@ class RelayedSubmission(CommitmentOpening):
         max_fee: The most that the gateway pays as the submission's fee, in the token's smallest unit.
         gas: The wei of ether that the budget has set aside for its transactions.
         signature: The contributor's authorization of the commitment. It is empty if a host signs later.
+        is_secret: Whether only validators may get the items while the campaign is open.
     """
 
     id: str
@@ -142,6 +144,7 @@ class RelayedSubmission(CommitmentOpening):
     max_fee: int = 0
     gas: int = 0
     signature: bytes = b""
+    is_secret: bool = False
 
     @property
     def lot(self) -> Lot:
@@ -369,6 +372,7 @@ class Relayer:
             account=account,
             size=len(prepared.payload),
             created_at=self.now,
+            is_secret=prepared.is_secret,
         )
         return submission, prepared.payload
 
@@ -377,6 +381,8 @@ class Relayer:
         with self._admission:
             # The data comes first. After a crash in between, a record without its data would be committed, and lose
             # its bond.
+            if new.is_secret:
+                seal_payload(self._host, self.client, new.campaign, Cid.parse(new.cid))
             self._host.ipfs.add(payload)
             self._store.put(new.id, asdict(new))
             self._observe(new, Stage.QUEUED)

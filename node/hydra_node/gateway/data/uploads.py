@@ -5,13 +5,14 @@ campaign without prompts, and the length of what follows. Then comes an encoded 
 gateway adds the prompt's own cells, such as the sentence that was read.
 """
 
+import secrets
 import struct
 from collections.abc import Sequence
 from enum import StrEnum, auto
 from functools import partial
 from typing import Any, NamedTuple
 
-from hydra_node.datasets import items
+from hydra_node.datasets import items, judgments
 from hydra_node.datasets.cells import respell
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import InvalidDataError
@@ -63,6 +64,8 @@ def how_asked(policy: CampaignPolicy, column: Column) -> AskFrequency:
     """
     is_supplied = policy.prompts is not None and column.name in policy.prompts.columns
     if is_supplied or column.role in ("system", "tools") or _is_history(policy, column):
+        return AskFrequency.NEVER
+    if column.name == judgments.SALT and judgments.are_sealed(policy.columns):
         return AskFrequency.NEVER
     collects_table = policy.view.modality == "tabular" and policy.prompts is None
     return AskFrequency.ONCE if column.role == "unused" and not collects_table else AskFrequency.EACH
@@ -148,7 +151,8 @@ def complete(policy: CampaignPolicy, rows: Sequence[UploadedRow], prompts: Promp
         return [items.encode(policy.columns, row.cells) for row in rows]
     if any(row.prompt >= len(prompts) for row in rows):
         raise RelayRefusedError("the campaign has no such prompt", remedy="reload the page")
-    return [items.encode(policy.columns, row.cells | prompts.row(row.prompt)) for row in rows]
+    salt = {judgments.SALT: judgments.salt_from(secrets.token_bytes())} if judgments.are_sealed(policy.columns) else {}
+    return [items.encode(policy.columns, row.cells | prompts.row(row.prompt) | salt) for row in rows]
 
 
 async def find_personal_data(policy: CampaignPolicy, rows: Sequence[UploadedRow]) -> list[dict[str, Any]]:

@@ -46,6 +46,8 @@ class PeopleDataApi(CampaignApi):
         scratch: The folder for the temporary files of uploads that wait for a worker.
     """
 
+    _count_of_person = 1
+
     def __init__(self, relayer: PeopleRelayer, offered: Offers, people: HostedPeople, scratch: Path) -> None:
         super().__init__(relayer.relayer, relayer)
         self._people_relayer = relayer

@@ -26,8 +26,13 @@ function isolate(value) {
 
 /** Translate a campaign's title or consent if it consists of Hydra's own sentences. A sponsor's words stay as they are. */
 export function translateDefault(text) {
-  const sentences = text.replace(/\. /g, ".\n").split("\n");
-  return sentences.every((each) => words.has(each)) ? sentences.map((each) => words.get(each)).join(" ") : text;
+  const [number = ""] = / \(\d+\)$/.exec(text) ?? []; // which tells campaigns with one default title apart
+  const sentences = text
+    .slice(0, text.length - number.length)
+    .replace(/\. /g, ".\n")
+    .split("\n");
+  if (!sentences.every((each) => words.has(each))) return text;
+  return sentences.map((each) => words.get(each)).join(" ") + number;
 }
 
 /** Translate a message of the gateway, whose values are already filled in. Semicolons separate its clauses. */

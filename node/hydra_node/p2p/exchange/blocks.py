@@ -9,7 +9,7 @@ quietly, and `FetchingReader` searches for each remaining block with `BlockExcha
 peers.
 
 On a hosted network, a block goes only to the host, to the node's own member, and to those whom `BlockExchange.allows`
-names. `protocol.access` derives that from the chain.
+names. `protocol.access` derives that from the chain. Elsewhere, anybody gets any block that has no seal.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 
 from cachetools import FIFOCache, TTLCache
 
-from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore import seals, tags
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import ContentNotFoundError, StorageError
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
@@ -84,6 +84,7 @@ class BlockExchange:
         banned: The peers that sent a block that did not match its CID. They are not asked again.
         allows: On a hosted network, tells whether the member with a given account may get a block. It runs in a thread,
             and may block.
+        may_unseal: Likewise, tells whether a peer may get a block that is sealed for the campaign with a given ID.
     """
 
     def __init__(self, node: PeerNode, store: BlockStore, upload_limit: float | None = None) -> None:
@@ -92,6 +93,7 @@ class BlockExchange:
         self.uploads = UploadScheduler(upload_limit, node.origin)
         self.banned = TTLCache[PeerId, None](MAX_BANS, BAN_SECONDS)
         self.allows: Callable[[str, Cid], bool] = lambda _account, _cid: False
+        self.may_unseal: Callable[[PeerId, int], bool] = lambda _peer, _campaign: False
         self._refused = TTLCache[Cid, None](MAX_PARENTS, REFUSAL_SECONDS)
         self._absent = TTLCache[PeerId, None](MAX_BANS, ABSENCE_SECONDS)
         self._parents = FIFOCache[bytes, tuple[PeerId, ...]](MAX_PARENTS)
@@ -375,7 +377,7 @@ class BlockExchange:
     async def _serve(self, peer: PeerId, message: Message) -> Message:
         cid = Cid.from_bytes(message.body)
         try:
-            size = await self._serving.run(peer, self._store.size, cid)
+            size = await self._serving.run(peer, self._size_for, peer, cid)
             await self._require_access(peer, cid)
             if self._node.is_stranger(peer):
                 # Strangers first wait in a queue of their own, so that no number of them can crowd out the others.
@@ -384,6 +386,13 @@ class BlockExchange:
             return Message(payload=await self._serving.run(peer, self._store.get, cid))
         except StorageError as error:  # its text would reveal the store's path
             raise BlockUnavailableError(f"block {cid} is not here") from error
+
+    def _size_for(self, peer: PeerId, cid: Cid) -> int:
+        """Return the size of a stored block, unless it is sealed against a `peer`."""
+        size, campaign = self._store.size(cid), seals.campaign_of(self._store, cid)
+        if campaign is not None and not self.may_unseal(peer, campaign):
+            raise BlockUnavailableError(f"block {cid} is not here")
+        return size
 
     async def _require_access(self, peer: PeerId, cid: Cid) -> None:
         admission = self._node.admission

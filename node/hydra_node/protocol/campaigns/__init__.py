@@ -9,7 +9,8 @@ Start at `policy`, the document in which the sponsor says what it collects. An *
 - Submitting: `budget_queue` and `invitations` tell how much room is left, `prompt_assignment` chooses a contributor's
   next prompts, and `custody` confirms that validators hold a submission.
 - Scoring: `row_view` reduces an item to what the scorer compares, and `languages` and `unchecked_cases` determine what
-  it cannot judge. `arrival_checks` and `clip_quality` give advice while the campaign is open.
+  it cannot judge. `arrival_checks` and `clip_quality` give advice while the campaign is open. `agreement` rates
+  people who judge answers.
 - Results: `scores` is the validators' report, `coverage` counts its items by group, `documents` downloads a policy or a
   report, and `schedule` estimates when the campaign pays.
 

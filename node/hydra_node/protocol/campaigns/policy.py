@@ -11,7 +11,7 @@ from typing import Annotated, Any, Literal, Self
 import msgspec
 from msgspec import Meta, ValidationError
 
-from hydra_node.datasets import items
+from hydra_node.datasets import items, judgments
 from hydra_node.datasets.columns import Column, abbreviate
 from hydra_node.datasets.lineage import Lineage
 from hydra_node.errors import HydraError, RefusedInputError
@@ -153,6 +153,10 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
         check_model_roles(self.view, self.models)
         if self.prompts:
             check_prompt_columns(self.columns, self.prompts.columns)
+        if self.view.has_judgments and (self.reference or self.models or self.wants):
+            raise ValueError("judgments of answers have no reference, no models and no wanted groups")
+        if self.view.has_judgments and self.prompts and self.prompts.columns != judgments.POSTED:
+            raise ValueError("the prompts of judgments are a prompt and two answers")
 
     def wanted_items(self, budget: int) -> int:
         """Return how many items a `budget` in wei pays for at the campaign's price, without any bonuses."""

@@ -26,11 +26,14 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.transport.frames import Message
+from hydra_node.protocol.campaigns.agreement import JUDGES_PER_PAIR
 from hydra_node.protocol.campaigns.invitations import keys_used_by
 
 _GOLDEN_RATIO = (1 + math.sqrt(5)) / 2  # its multiples spread evenly over a circle, however many there are
 ANSWERED = 255
 """The special value in the result of `count_answers` for a prompt that the asking contributor has already answered."""
+COUNT_OF_INVITED = 2
+"""What the answer of one invited person adds to a prompt's count in `count_answers`."""
 REQUEST_SECONDS = 5.0
 
 _log = logging.getLogger(__name__)
@@ -77,7 +80,8 @@ def count_answers(posted: Sequence[bytes], answers: Iterable[Answers], contribut
     people = Counter(prompt for answered in by_invited.values() for prompt in answered)
 
     def count(prompt: bytes) -> int:
-        return ANSWERED if prompt in own else min(2 * people[prompt] + (prompt in by_strangers), ANSWERED - 1)
+        answers = COUNT_OF_INVITED * people[prompt] + (prompt in by_strangers)
+        return ANSWERED if prompt in own else min(answers, ANSWERED - 1)
 
     return bytes(map(count, posted))
 
@@ -90,10 +94,12 @@ class PromptAssignment(NamedTuple):
             at this fraction of the list, from 0 to 1.
         is_test_speaker: Whether the contributor is one of the few who read the sentences that are held out to test a
             speech model. None if the contributor gets test sentences and other sentences alike.
+        team_start: Where the contributor begins in pairs of answers to judge. It is the same for a few people.
     """
 
     start: float
     is_test_speaker: bool | None = None
+    team_start: float = 0.0
 
     @classmethod
     def of_invitation(cls, rank: int, invited: int) -> Self:
@@ -105,10 +111,11 @@ class PromptAssignment(NamedTuple):
         """
         # Without the rotation by the golden ratio, people who are invited one at a time would all start near the end.
         start = (rank / invited + invited * _GOLDEN_RATIO) % 1
+        team_start = rank // JUDGES_PER_PAIR * _GOLDEN_RATIO % 1
         # A smaller group cannot spare a voice, and would leave the test sentences unread.
         if invited < MIN_SPEAKERS:
-            return cls(start)
-        return cls(start, is_test_speaker=rank % round(1 / DEFAULT_SHARE) == MIN_SPEAKERS - 1)
+            return cls(start, team_start=team_start)
+        return cls(start, rank % round(1 / DEFAULT_SHARE) == MIN_SPEAKERS - 1, team_start)
 
 
 def most_needed_prompts(
@@ -134,6 +141,24 @@ def most_needed_prompts(
         first = int(place.start * len(tier))
         order += tier[first:] + tier[:first]
     return order[:count]
+
+
+def next_pairs(
+    counts: bytes, per_judge: int, place: PromptAssignment, count: int, passed: Collection[int] = ()
+) -> list[int]:
+    """Return the indices of the pairs of answers that a person should judge next.
+
+    A judgment can be checked only if others judge the same pair. So the pairs that lack some of their judges come
+    first, then the untouched ones, and then the rest. Each judge adds `per_judge` to a pair's entry in `counts`. The
+    other arguments are those of `most_needed_prompts`.
+    """
+    first = int(place.team_start * len(counts))
+
+    def rank(index: int) -> tuple[int, int]:
+        judges = counts[index] // per_judge
+        return -1 if 0 < judges < JUDGES_PER_PAIR else judges, (index - first) % len(counts)
+
+    return sorted((at for at, each in enumerate(counts) if each != ANSWERED and at not in passed), key=rank)[:count]
 
 
 def assignment_of(history: EventStore, campaign: int, contributor: str, link_key: str = "") -> PromptAssignment:

@@ -17,7 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 from PIL import Image
 
-from hydra_node.datasets import cells, dates, images, items, unicode
+from hydra_node.datasets import cells, dates, images, items, judgments, unicode
 from hydra_node.datasets.columns import ChatMessage, Column, check_columns, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.items import Cells, Item
@@ -33,6 +33,7 @@ _KINDS_BY_ROLE = {
     "completion": {"text", "messages"},
     "system": {"text"},
     "tools": {"text"},
+    "rejected": set(),  # preference pairs follow from judgments, and no contributor gives them
     "unused": {"category", "number"},
 }
 
@@ -88,6 +89,11 @@ class RowView:
     def has_free_speech(self) -> bool:
         """Whether each item is a recording without a transcript, such as the answer to a picture or a question."""
         return bool(self._recordings) and not with_role(self.columns, "completion")
+
+    @cached_property
+    def has_judgments(self) -> bool:
+        """Whether each item is a person's judgment of two answers to a prompt."""
+        return judgments.are_judgments(self.columns)
 
     @cached_property
     def _recordings(self) -> tuple[Column, ...]:
@@ -172,6 +178,8 @@ class RowView:
             values = items.decode(self.columns, item)
         except InvalidDataError:
             return False
+        if self.has_judgments:  # most have no written answer
+            return True
         return not self._text_columns or any(text.strip() for _, text in _turns(self._text_columns[-1:], values))
 
     def cells(self, item: Item) -> Cells:

@@ -2,6 +2,7 @@
 
 READING_TITLE = "Sentences to read aloud"
 OTHER_TITLE = "training data"
+JUDGING_TITLE = "Answers to judge"
 ARCHIVE_TITLE = "Recordings to write down"
 FREE_SPEECH_TITLES = {
     "text": "Questions to answer aloud",
@@ -16,9 +17,16 @@ _NO_RECALL = "I can withdraw it, but older backups, downloads and trained models
 _REVEALS = "A model can reveal the texts from which it has learned."
 CONSENT = f"{_HAS_RIGHT} {_USES} {_REVEALS} {_NO_RECALL}"
 
+
+def numbered(title: str, number: int) -> str:
+    """Return a default title that tells the campaign with this ID from all earlier ones, as in "training data (3)"."""
+    return f"{title} ({number})" if number > 1 else title
+
+
 TRANSLATABLE = (
     READING_TITLE,
     OTHER_TITLE,
+    JUDGING_TITLE,
     ARCHIVE_TITLE,
     *FREE_SPEECH_TITLES.values(),
     _HAS_RIGHT,

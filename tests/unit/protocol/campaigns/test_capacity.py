@@ -9,7 +9,8 @@ from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.protocol.campaigns.capacity import DEFAULT_MEMORY_BYTES, Capacity, plan_capacity
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring.encoders import fit_encoder
-from hydra_validator.scoring.score import CampaignScorer, RevealedSubmission
+from hydra_validator.scoring.results import RevealedSubmission
+from hydra_validator.scoring.score import CampaignScorer
 from tests.support.chain.profiles import limits_of
 from tests.support.items import array_view, make_item, raw_item, text_view
 

@@ -18,7 +18,8 @@ from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.table_conversion import infer_columns
 from hydra_node.protocol.campaigns.wanted_groups import find_groups, parse_wants
-from hydra_validator.scoring.score import RevealedSubmission, score_campaign
+from hydra_validator.scoring.results import RevealedSubmission
+from hydra_validator.scoring.score import score_campaign
 from tests.support.ipfs.datasets import Memory, create, entry_of, named_values, picture, write_files
 from tests.support.reviews import write_rows
 from tests.support.submissions import read_items

@@ -14,9 +14,10 @@ from hydra_node.protocol.campaigns import languages
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wanted_groups import parse_wants
 from hydra_validator.scoring.coherence import reject_word_salad
+from hydra_validator.scoring.results import RevealedSubmission, SubmissionScore
 from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.rule import ORDINARY
-from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
+from hydra_validator.scoring.score import score_campaign
 from tests.support.items import array_view, make_item, text_view
 from tests.support.validator.digits_campaign import VIEW, cast
 

@@ -11,7 +11,8 @@ from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.row_view import RowView
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
+from hydra_validator.scoring.results import RevealedSubmission, SubmissionScore
+from hydra_validator.scoring.score import score_campaign
 from tests.support.recordings import tone
 from tests.support.validator.digits_campaign import VIEW, cast
 

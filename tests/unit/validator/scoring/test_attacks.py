@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 
 from hydra_node.datasets.items import Item
-from hydra_validator.scoring.score import RevealedSubmission, score_campaign
+from hydra_validator.scoring.results import RevealedSubmission
+from hydra_validator.scoring.score import score_campaign
 from tests.support.validator.digits_campaign import VIEW, Cast, cast, items
 
 Array = np.ndarray

@@ -7,7 +7,8 @@ import pytest
 from PIL import Image
 
 from hydra_node.datasets.items import Item
-from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
+from hydra_validator.scoring.results import RevealedSubmission, SubmissionScore
+from hydra_validator.scoring.score import score_campaign
 from tests.support.items import array_view, raw_item, text_view
 from tests.support.validator.digits_campaign import digits
 

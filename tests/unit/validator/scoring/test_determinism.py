@@ -17,7 +17,8 @@ from hydra_node.datasets.items import Item
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring import encoders, feature_store, linalg, photo_alignment, report
 from hydra_validator.scoring.copies import duplicates
-from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
+from hydra_validator.scoring.results import CampaignScore, RevealedSubmission
+from hydra_validator.scoring.score import score_campaign
 from hydra_validator.scoring.sound import fingerprints, spectrogram
 from tests.support.items import array_view, make_item, raw_item, text_view
 from tests.support.paths import ROOT

@@ -3,7 +3,8 @@
 import numpy as np
 import pytest
 
-from hydra_validator.scoring.score import CampaignScore, SubmissionScore, score_campaign
+from hydra_validator.scoring.results import CampaignScore, SubmissionScore
+from hydra_validator.scoring.score import score_campaign
 from tests.support.validator.digits_campaign import VIEW, Cast, cast
 
 SEEDS = range(1, 6)

@@ -18,8 +18,9 @@ from harness.lots import Corpus
 from hydra_node.protocol.campaigns.policy import TABLE_FEE_ITEMS
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.scoring_models import catalog
+from hydra_validator.scoring.results import RevealedSubmission
 from hydra_validator.scoring.rule import ORDINARY
-from hydra_validator.scoring.score import RevealedSubmission, score_campaign
+from hydra_validator.scoring.score import score_campaign
 from tests.support.data import require_data
 from tests.support.hub import require_model
 from tests.support.items import array_view, make_item

@@ -4,7 +4,8 @@ import numpy as np
 import pytest
 
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_validator.scoring.score import RevealedSubmission, score_campaign
+from hydra_validator.scoring.results import RevealedSubmission
+from hydra_validator.scoring.score import score_campaign
 from tests.support.validator.digits_campaign import VIEW, cast
 
 

@@ -8,13 +8,8 @@ import pytest
 from harness.lots import with_label
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.row_view import RowView
-from hydra_validator.scoring.score import (
-    CampaignScore,
-    InvalidReferenceError,
-    RevealedSubmission,
-    SubmissionScore,
-    score_campaign,
-)
+from hydra_validator.scoring.results import CampaignScore, RevealedSubmission, SubmissionScore
+from hydra_validator.scoring.score import InvalidReferenceError, score_campaign
 from tests.support.items import array_view, make_item, raw_item, text_view
 from tests.support.validator.digits_campaign import VIEW, Cast, cast
 

@@ -9,7 +9,8 @@ from harness.lots import with_label
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.labels import LabelChecker
-from hydra_validator.scoring.score import RevealedSubmission, score_campaign
+from hydra_validator.scoring.results import RevealedSubmission
+from hydra_validator.scoring.score import score_campaign
 from tests.support.items import array_view, make_item
 from tests.support.validator.digits_campaign import VIEW, cast
 

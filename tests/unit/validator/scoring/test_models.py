@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from hydra_node.protocol.scoring_models import models
-from hydra_validator.scoring.score import CampaignScore
+from hydra_validator.scoring.results import CampaignScore
 from tests.support.machines import start_machine
 from tests.support.validator.tiny_models import save_models, score_random_campaign
 

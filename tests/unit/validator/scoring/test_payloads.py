@@ -28,7 +28,8 @@ from hydra_validator.campaign.payloads import Payloads, Reveal
 from hydra_validator.committee.downloads import read_file
 from hydra_validator.committee.scheduler import SandboxScheduler
 from hydra_validator.scoring import report
-from hydra_validator.scoring.score import RevealedSubmission, score_campaign
+from hydra_validator.scoring.results import RevealedSubmission
+from hydra_validator.scoring.score import score_campaign
 from tests.support.ipfs.files import import_file
 from tests.support.items import raw_item
 from tests.support.validator.digits_campaign import VIEW, cast

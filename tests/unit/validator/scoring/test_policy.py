@@ -7,8 +7,9 @@ from hydra_node.protocol.campaigns.scores import InvalidScoresError, Standing
 from hydra_node.protocol.campaigns.wanted_groups import parse_wants
 from hydra_validator.scoring import report
 from hydra_validator.scoring.pay import InvitedPlace
+from hydra_validator.scoring.results import CampaignScore, SubmissionScore
 from hydra_validator.scoring.rule import REASONS
-from hydra_validator.scoring.score import CampaignScore, GroupTally, SubmissionScore, score_campaign
+from hydra_validator.scoring.score import GroupTally, score_campaign
 from tests.support.items import raw_item
 from tests.support.validator.digits_campaign import VIEW, cast
 

@@ -13,7 +13,8 @@ import pytest
 
 from harness.lots import Corpus
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
+from hydra_validator.scoring.results import RevealedSubmission, SubmissionScore
+from hydra_validator.scoring.score import score_campaign
 from tests.support.submissions import read_items
 
 Row = dict[str, Any]

@@ -15,7 +15,7 @@ from hydra_node.protocol.campaigns.scores import InvalidScoresError, Standing
 from hydra_validator.committee.judge import reimburse
 from hydra_validator.scoring.pay import InvitedPlace
 from hydra_validator.scoring.report import PayloadRef, ReportHeader, build, verify
-from hydra_validator.scoring.score import CampaignScore, SubmissionScore
+from hydra_validator.scoring.results import CampaignScore, SubmissionScore
 from tests.support.chain.merkle import verify as verify_proof
 
 ALICE, BOB = "0x" + "aA" * 20, "0x" + "bb" * 20

@@ -14,7 +14,8 @@ from hydra_node.datasets.audio import SAMPLE_RATE, Clip
 from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_validator.scoring import feature_store, photo_alignment, rule
-from hydra_validator.scoring.score import CampaignScore, CampaignScorer, RevealedSubmission, score_campaign
+from hydra_validator.scoring.results import CampaignScore, RevealedSubmission
+from hydra_validator.scoring.score import CampaignScorer, score_campaign
 from hydra_validator.scoring.sound import fingerprints
 from tests.support.validator.digits_campaign import VIEW, cast
 from tests.support.validator.tiny_models import PHOTOS, random_items

@@ -9,7 +9,8 @@ import pytest
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.capacity import Capacity
-from hydra_validator.scoring.score import RevealedSubmission, score_campaign
+from hydra_validator.scoring.results import RevealedSubmission
+from hydra_validator.scoring.score import score_campaign
 from tests.support.data import require_data
 from tests.support.items import raw_item, text_view
 

@@ -16,6 +16,8 @@ export function showBrief(campaign) {
   const { number, license } = campaign;
   at("data-title").replaceChildren(task(campaign), h("span", {}, h("bdi", {}, translateDefault(campaign.title))));
   at("instructions").textContent = campaign.instructions;
+  at("judging-advice").hidden = !campaign.has_judgments;
+  at("best-pay").hidden = Boolean(campaign.has_judgments);
   at("examples").replaceChildren();
   at("examples-title").hidden = true;
   const languageNames = Intl.DisplayNames && new Intl.DisplayNames(language, { type: "language" });
@@ -44,6 +46,7 @@ function asksFor(campaign, kind) {
 }
 
 function task(campaign) {
+  if (campaign.has_judgments) return t("Compare answers");
   if (asksFor(campaign, "audio")) return t("Record your voice");
   if (asksFor(campaign, "image")) return t("Take photos");
   if (columnsAsked(campaign, "each").every((column) => column.role === "label")) return t("Choose labels");
@@ -57,7 +60,7 @@ export function showNews(campaign, currency) {
   const pay = t("{amount} for each item that is accepted in full.", { amount: formatTokens(price, currency) });
   const times = { closing: formatWait(campaign.seconds), paying: formatWait(campaign.pay_seconds) };
   const schedule = t("Closes in {closing}, pays in about {paying}.", times);
-  const caveat = t("Rejected ones lower it.");
+  const caveat = campaign.has_judgments ? t("Guessing earns nothing.") : t("Rejected ones lower it.");
   at("offer").replaceChildren(h("strong", { class: "good" }, pay), " ", caveat, " ", schedule);
   const spoken = at("spoken-consent");
   if (campaign.has_spoken_consent && !spoken.hasChildNodes()) {

@@ -3,11 +3,12 @@
 // A recording or photo is stored as soon as it is taken, as an unsent item that this tab holds until it is added.
 // What is typed is kept too, together with the prompt that it answers.
 
-import { at, field, h, reporting, showText } from "../dom.js";
+import { askVisitor, at, field, h, reporting, showText } from "../dom.js";
 import { fillControls, keepTyped, loadTyped, readControls } from "../typed.js";
 import { get, set } from "../vendor/idb-keyval.js";
 import { t } from "../words.js";
 import { visitorQuery } from "./admission.js";
+import { Comparison } from "./comparing.js";
 import { Fields, options, photoPickers } from "./fields.js";
 import { checkCell, columnsAsked, previewItem, showCells } from "./items.js";
 import { decodePhoto } from "./photos.js";
@@ -42,6 +43,8 @@ export class Editor {
   _itemFields = new Fields();
   /** @type {PromptQueue | undefined} */
   _prompts;
+  /** @type {Comparison | undefined} The fields of a campaign in which people judge answers. */
+  _comparison;
   _shownPrompt;
   _isAdding = false;
   /** @type {{id: number, isStored: boolean} | undefined} The unsent item with the recording or photo in the fields. */
@@ -59,7 +62,9 @@ export class Editor {
     const campaign = this._campaign;
     const bulk = bulkColumn(campaign);
     if (campaign.has_prompts) this._prompts = new PromptQueue(campaign, this._form.draftKey());
-    if (!bulk) this._itemFields = Fields.of(columnsAsked(campaign, "each"), new Map(), () => this._hold());
+    if (campaign.has_judgments) this._comparison = new Comparison(campaign);
+    if (this._comparison) this._itemFields = this._comparison.fields;
+    else if (!bulk) this._itemFields = Fields.of(columnsAsked(campaign, "each"), new Map(), () => this._hold());
     this._groupFields = Fields.of(columnsAsked(campaign, "once"), this._groups());
     at("group-fields").replaceChildren(...this._groupFields.elements);
     at("fields").replaceChildren(...(bulk ? this._bulkControls(bulk) : this._itemFields.elements));
@@ -210,6 +215,8 @@ export class Editor {
 
   async skip() {
     if (this._isAdding || !this._prompts.current) return;
+    const ask = () => askVisitor(t("Skip this, and delete your own answer?"), [], { yes: t("Yes, skip it") });
+    if (this._comparison?.isWriting && !(await ask())) return;
     const held = this._held;
     this._prompts.skip();
     this.close();
@@ -226,6 +233,7 @@ export class Editor {
     if (this._form.editor !== this) return;
     this._keepTyped();
     this._showPrompt();
+    if (this._comparison) at("answer").scrollIntoView(); // two answers are higher than a phone's screen
     await this._takeUp(isClosed);
   }
 
@@ -242,7 +250,8 @@ export class Editor {
     showText("no-prompt", isLacking ? reason : "");
     at("answer").hidden = isLacking;
     const isSame = prompt?.index === this._shownPrompt?.index && prompt?.hash === this._shownPrompt?.hash;
-    if (!isSame) at("prompt").replaceChildren(...showCells(prompt?.cells ?? []));
+    const draw = () => (prompt && this._comparison ? this._comparison.show(prompt) : showCells(prompt?.cells ?? []));
+    if (!isSame) at("prompt").replaceChildren(...draw());
     this._shownPrompt = prompt;
     announce(this._campaign.number, prompt?.index);
   }

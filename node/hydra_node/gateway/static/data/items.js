@@ -26,6 +26,7 @@ import { playButton } from "./audio.js";
  */
 
 const MISSING = 0xffff_ffff;
+const SUMMARY_CHARACTERS = 120;
 const TEXTUAL = ["text", "category", "messages"];
 
 // The names by which Hydra recognizes columns are English, whatever the sponsor's language.
@@ -111,11 +112,25 @@ export function parsePreviews(cells) {
   return cells.map((cell) => (cell.clip ? { ...cell, clip: decode(cell.clip) } : cell));
 }
 
+/** Return the cells of a judgment as its judge knows it, who has seen no answers a and b. Return null for other cells. */
+function summarizeJudgment(cells) {
+  const texts = new Map(cells.map(({ name, text }) => [name, text]));
+  if (!["answer_a", "answer_b", "choice", "own_answer"].every((name) => texts.has(name))) return null;
+  const short = (text) => (text.length > SUMMARY_CHARACTERS ? `${text.slice(0, SUMMARY_CHARACTERS)}…` : text);
+  const summary = [
+    [t("Question"), short(texts.get("user") ?? texts.get("prompt") ?? "")],
+    [t("Your choice"), short(texts.get(`answer_${texts.get("choice")}`) ?? t("They are equally good or bad"))],
+    [t("Your own answer"), texts.get("own_answer")],
+  ];
+  return summary.filter(([, text]) => text).map(([name, text]) => ({ name, text }));
+}
+
 /**
  * Return the elements that show some cells: a text, an image, or a button that plays a clip.
- * @param {Preview[]} cells
+ * @param {Preview[]} given
  */
-export function showCells(cells) {
+export function showCells(given) {
+  const cells = summarizeJudgment(given) ?? given;
   const needsNames = cells.filter((cell) => cell.text).length > 1;
   return cells.map(({ name, text, image, clip }) => {
     if (clip) return playButton(clip);

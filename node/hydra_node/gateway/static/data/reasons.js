@@ -23,6 +23,8 @@ const REJECTIONS = {
   "over-budget": t("beyond the campaign's budget"),
   "poor-submission": t("too many other items were rejected"),
   "too-few-items": t("too few items were accepted"),
+  "not-invited": t("only invited people can judge"),
+  "like-guessing": t("your choices agree with those of others no better than guesses"),
   withheld: t("it seems to hold personal data"),
 };
 

@@ -1,0 +1,62 @@
+"""Keep judgments of answers from other judges while their campaign is open, on a chain where submissions are public.
+
+Judges are paid for agreeing, so one who could read earlier judgments would copy them, and no rule of pay could tell.
+Every node that holds such a submission therefore *seals* it, and serves it only to validators until the campaign takes
+no more. A hosted network needs no seals, since its members cannot read each other's submissions at all.
+"""
+
+import math
+import time
+
+from hydra_node.chain.bindings.events import JobOpened, Revealed, RoundOpened
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.contracts.projection import running_jobs
+from hydra_node.chain.events.store import EventStore
+from hydra_node.ipfs.blockstore import seals
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.identity import PeerId
+from hydra_node.protocol.jobs.peer_discovery import validator_ids
+
+_REFRESH_SECONDS = 1.0  # so that refused peers cannot make a node flood its endpoint
+
+
+def is_secret(history: EventStore, campaign: int) -> bool:
+    """Return whether a campaign may still take submissions, so that its sealed ones must stay secret."""
+    if not history.latest(JobOpened, job_id=campaign):  # the seal is from another chain
+        return False
+    job = job_state(history, campaign)
+    is_over = job.ended_at or job.canceled_at or history.latest(RoundOpened, job_id=campaign)
+    return not is_over and (not job.started_at or history.now < job.work_end)
+
+
+def find_source(history: EventStore, submission: int) -> int:
+    """Return the ID of another running campaign to which somebody else has given a submission's file before, or 0."""
+    own = None if history.is_hosted else history.latest(Revealed, submission_id=submission)
+    if own is None:
+        return 0
+    others = (each for each in running_jobs(history) if each != own.job_id)
+    earlier = (history.latest(Revealed, before=own, job_id=each, cid=own.cid) for each in others)
+    return next((each.job_id for each in earlier if each and each.contributor != own.contributor), 0)
+
+
+def seal_payload(host: Host, client: ChainClient, campaign: int, payload: Cid) -> None:
+    """Seal a contributor's submission, which its node is about to store. Blocking."""
+    guard_seals(host, client)
+    seals.seal(host.store, payload, campaign)
+
+
+def guard_seals(host: Host, client: ChainClient) -> None:
+    """Let a node serve its sealed blocks to validators, and to anybody once their campaign has closed."""
+    refreshed_at = -math.inf
+
+    def may_unseal(peer: PeerId, campaign: int) -> bool:
+        nonlocal refreshed_at
+        if time.monotonic() > refreshed_at + _REFRESH_SECONDS:
+            client.history.refresh()
+            refreshed_at = time.monotonic()
+        # Not only the campaign's own validators: a juror must get a file that was also revealed in another campaign.
+        return not is_secret(client.history, campaign) or peer in validator_ids(client)
+
+    host.exchange.may_unseal = may_unseal
