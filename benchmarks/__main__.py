@@ -126,6 +126,7 @@ BENCHMARKS = (
         "the accuracy of the weakest group after buying data from honest and cheating contributors",
         datasets=(data.CENSUS, data.SUPPORT_REQUESTS, data.INTENTS, data.PHOTOS),
     ),
+    Benchmark("judges", "what honest and lazy judges of answers earn", datasets=(data.JUDGED_ANSWERS,)),
     Benchmark("speech", "the word error of new speakers after buying voices", datasets=(data.SPOKEN_DIGITS,)),
     Benchmark(
         "recognizer",

@@ -26,7 +26,8 @@ from benchmarks.support import result
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
 from hydra_node.protocol.campaigns.row_view import RowView
-from hydra_validator.scoring.score import RevealedSubmission, score_campaign
+from hydra_validator.scoring.results import RevealedSubmission
+from hydra_validator.scoring.score import score_campaign
 
 MODE = result.Mode.LOCAL
 NEIGHBORS = 5

@@ -41,7 +41,8 @@ from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.scoring_models.catalog import ScoringModels
 from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import Encoder, fit_encoder
-from hydra_validator.scoring.score import RevealedSubmission, score_campaign
+from hydra_validator.scoring.results import RevealedSubmission
+from hydra_validator.scoring.score import score_campaign
 
 MODE = result.Mode.LOCAL
 CONTENDERS = ("reference", "everything", "open", "invited", "cheated", "reviewed", "honest")

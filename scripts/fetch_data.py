@@ -6,7 +6,8 @@ They go into the directory HYDRA_TEST_DATA, or else into build/data. What is alr
 publisher's license, and the tweets are offensive.
 
 Each digest below is that of the copy with which the published benchmarks ran, so it also checks the conversion. The
-photos and the recordings have none. CONTRIBUTING.md says how far this script has been tested.
+photos, the recordings and the judged answers have none.
+CONTRIBUTING.md says how far this script has been tested.
 """
 
 import argparse
@@ -57,6 +58,20 @@ def to_csv(rows: Iterable[Sequence[str]]) -> bytes:
     text = io.StringIO()
     csv.writer(text, lineterminator="\n").writerows(rows)
     return text.getvalue().encode()
+
+
+def judged_answers(test_set: bytes) -> bytes:
+    """Return PandaLM's pairs as JSON Lines. An instruction and its input, if it has one, become the prompt."""
+    rows = (
+        {
+            "prompt": "\n\n".join(text for text in (each["instruction"], each["input"]) if isinstance(text, str)),
+            "answer_a": str(each["response1"]),
+            "answer_b": str(each["response2"]),
+            "votes": [{0: "tie", 1: "a", 2: "b"}[each[f"annotator{number}"]] for number in (1, 2, 3)],
+        }
+        for each in json.loads(test_set)
+    )
+    return "".join(json.dumps(row) + "\n" for row in rows).encode()
 
 
 def census(table: bytes) -> bytes:
@@ -299,6 +314,13 @@ DATASETS = (
         [f"{CLINC}/data_full.json", f"{CLINC}/domains.json"],
         "021a149b46d1db7c3bf7a7fdf07941abe059ad425df8792b44af8303614dd249",
         convert=intents,
+        compress=True,
+    ),
+    Dataset(
+        data.JUDGED_ANSWERS,
+        [f"{GITHUB}/WeOpenML/PandaLM/65d7cff541edaa2d1be0f4b206c31fae42bc334b/data/testset-v1.json"],
+        None,  # the benchmarks' copy has only a part of the pairs, so only the commit pins the content
+        convert=judged_answers,
         compress=True,
     ),
     Dataset(

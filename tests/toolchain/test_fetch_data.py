@@ -123,6 +123,21 @@ def test_a_bad_download_leaves_nothing_and_stops_no_other(
     assert fetch_missing([publish(good, [b"is not fetched again"])], tmp_path) == []
 
 
+def test_judged_answers_get_one_prompt_and_named_votes() -> None:
+    votes = {"annotator1": 1, "annotator2": 2, "annotator3": 0}
+    rows = [
+        {"instruction": "Add.", "input": each, "response1": "2", "response2": True} for each in ("1+1", float("nan"))
+    ]
+    first, second = fetch_data.judged_answers(json.dumps([each | votes for each in rows]).encode()).splitlines()
+    assert json.loads(first) == {
+        "prompt": "Add.\n\n1+1",
+        "answer_a": "2",
+        "answer_b": "True",
+        "votes": ["a", "b", "tie"],
+    }
+    assert json.loads(second)["prompt"] == "Add."
+
+
 def test_spoken_digits_are_listed_with_their_words_and_speakers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fetch_data, "TAKES", 1)
     repository = io.BytesIO()
