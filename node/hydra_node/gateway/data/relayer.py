@@ -129,7 +129,7 @@ class RelayedSubmission(CommitmentOpening):
         max_fee: The most that the gateway pays as the submission's fee, in the token's smallest unit.
         gas: The wei of ether that the budget has set aside for its transactions.
         signature: The contributor's authorization of the commitment. It is empty if a host signs later.
-        is_secret: Whether only validators may get the items while the campaign is open.
+        is_secret: 1 if only validators may get the items while the campaign is open. A `SecretStore` takes no bool.
     """
 
     id: str
@@ -144,7 +144,7 @@ class RelayedSubmission(CommitmentOpening):
     max_fee: int = 0
     gas: int = 0
     signature: bytes = b""
-    is_secret: bool = False
+    is_secret: int = 0
 
     @property
     def lot(self) -> Lot:
@@ -372,7 +372,7 @@ class Relayer:
             account=account,
             size=len(prepared.payload),
             created_at=self.now,
-            is_secret=prepared.is_secret,
+            is_secret=int(prepared.is_secret),
         )
         return submission, prepared.payload
 
