@@ -92,7 +92,10 @@ def _choose_scales(tile: Array, scales: Array, has_4_bits: bool) -> None:
                 ratios[row, block] = tile[row, block] / peaks[block]
         _fit_scales(ratios, scales)
     else:
-        scales[:] = 1 / (ZERO_OF_8_BITS - 1)  # rounding it by 2^-8 moves no element beyond the last level
+        # Rounding this by 2^-8 leaves the peak on its level. So an export that is encoded again gets the same codes.
+        for block in range(_TILE):
+            scales[block] = _F(1 / (ZERO_OF_8_BITS - 1))
+            peaks[block] = abs(peaks[block])
     bits = scales.view(np.uint32)
     for block in range(_TILE):
         scales[block] *= peaks[block]

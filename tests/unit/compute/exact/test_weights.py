@@ -123,7 +123,7 @@ def test_rounding_is_close_at_any_size_and_keeps_zeros(encoding, error, size):
 
 
 @pytest.mark.parametrize(
-    ("encoding", "digest"), [(Encoding.BLOCK8, "79a1f6711a555d36"), (Encoding.BLOCK4, "2d7fa97e23ca3391")]
+    ("encoding", "digest"), [(Encoding.BLOCK8, "ab3df1d92b18952f"), (Encoding.BLOCK4, "2d7fa97e23ca3391")]
 )
 def test_every_machine_rounds_alike_and_parts_can_be_joined(encoding, digest):
     values = np.frombuffer(blake3(b"weights").digest(2 * 1_100_001), np.int16).astype(np.float32)
@@ -133,6 +133,11 @@ def test_every_machine_rounds_alike_and_parts_can_be_joined(encoding, digest):
     assert b"".join(parts) == whole.codes.tobytes()
     for start, stop in ((0, 5), (31, 97), (1_099_990, 1_200_000)):
         np.testing.assert_array_equal(widen_range(whole, start, stop), widen(whole)[start:stop])
+
+
+def test_an_export_in_float16_is_encoded_as_the_8_bits_from_which_it_came():
+    weight = encode(0.02 * normal(1000, 320), Encoding.BLOCK8)
+    assert encode(encode(weight, Encoding.FLOAT16), Encoding.BLOCK8).codes.tobytes() == weight.codes.tobytes()
 
 
 @pytest.mark.parametrize("encoding", BLOCKS)
