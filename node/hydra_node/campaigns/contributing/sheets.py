@@ -16,6 +16,7 @@ from hydra_node.datasets import items, judgments, preferences
 from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.judgments import ANSWER_A, ANSWER_B, CHOICE, PAIR, PROMPT, WRITTEN, Choice
+from hydra_node.datasets.readers.column_names import normalize
 from hydra_node.datasets.readers.pairs.rows import FIRST, SECOND, VOTES
 from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.readers.values import defuse_formula
@@ -93,17 +94,21 @@ def read_sheet(table: Table, prompts: Prompts, salt: float) -> list[items.Item]:
     Raises:
         InvalidDataError: A row has no pair of the campaign or no clear choice, or no row is filled in.
     """
-    verdicts = VOTES if table.has_pairs else CHOICE
-    if not (table.has_pairs or {PAIR, CHOICE} <= table.profiles.keys()):
+    verdicts, groups = VOTES if table.has_pairs else CHOICE, _group_columns(prompts)
+    read = [Column(name, "text", "unused") for name in (PAIR, verdicts, WRITTEN)] + groups
+    spellings = {normalize(each): each for each in table.profiles}  # "Own answer" must not be lost
+    headings = {each.name: heading for each in read if (heading := spellings.get(normalize(each.name)))}
+    if not (table.has_pairs or {PAIR, CHOICE} <= headings.keys()):
         remedy = "fill in the file from `hydra-node campaign pairs`"
         raise InvalidDataError(f"{table.name} lacks the columns {PAIR} and {CHOICE}", remedy=remedy)
-    is_named, groups = PAIR in table.profiles, _group_columns(prompts)
-    read = [Column(name, "text", "unused") for name in (PAIR, verdicts, WRITTEN)] + groups
-    read += [] if is_named else [preferences.PROMPT, FIRST, SECOND]
+    is_named = PAIR in headings
+    columns = {headings[each.name]: each for each in read if each.name in headings}
+    if not is_named:
+        columns |= {each.name: each for each in (preferences.PROMPT, FIRST, SECOND)}
     posted = dict(zip(map(_name_of, prompts.posted), map(prompts.row, range(len(prompts))), strict=True))
     by_texts = {} if is_named else {_texts_of(*each.values()): each for each in posted.values()}
     found: dict[bytes, items.Item] = {}
-    for where, row in table.rows({each.name: each for each in read if each.name in table.profiles}):
+    for where, row in table.rows(columns):
         try:
             choice, written = _read_choice(row[verdicts], row.get(WRITTEN)), (row.get(WRITTEN) or "").strip()
             if choice is None:

@@ -212,7 +212,8 @@ export class Form {
 
   _entry(item, index) {
     const number = index + 1;
-    const label = classColumn(this.campaign);
+    // A judge has seen no answers a and b to choose from in a menu.
+    const label = this.campaign.has_judgments ? undefined : classColumn(this.campaign);
     const others = columnsAsked(this.campaign, "each").filter((column) => column !== label);
     const click = reporting("add-status", () => this.editor.remove(item));
     const name = t("Remove item {number}", { number });
