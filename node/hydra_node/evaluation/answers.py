@@ -70,7 +70,9 @@ def write_answers(
     longest = max(len(writer.tokenizer.tokenize(each.reference)) for each in asked.values())
     least = _REASONING_TOKENS if metric is Metric.NUMBER_MATCH else 0
     limit = max_tokens or max(least, min(_MOST_TOKENS, longest * 3 // 2 + _SPARE_TOKENS))
-    written = writer.answer_all([each.dialogue for each in asked.values()], limit, stage=f"{name} answers")
+    written = writer.answer_all(
+        [each.dialogue for each in asked.values()], limit, stage=f"writing the answers of {name}"
+    )
     answers = {row: answer for row, answer in zip(asked, written, strict=True) if answer.tokens}
     predictions = [
         score_answer(metric, answers[row].text, asked[row].reference) if row in answers else UNSCORED

@@ -232,7 +232,7 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     @property
     def merges_into_16_bits(self) -> bool:
         """Whether the exported model has 16 bits. Without adapters, it is the only copy of what was trained."""
-        return bool(self.lora) and self.task.traits.model_kind == "CAUSAL_LM"
+        return bool(self.lora) and is_language_model(self)
 
     def describe(self) -> str:
         """Return which weights are trained, such as "LoRA rank 8"."""

@@ -128,6 +128,8 @@ def predict(path):
 _BEST_CLASS = "    return model.config.id2label[model(**inputs).logits.argmax().item()]\n"
 _NUMBER = "    return model(**inputs).logits.item()\n"
 _RUN_CHATBOT = """
+if model.num_parameters() < 2e9:
+    model.float()  # as it was scored; most CPUs are also several times slower in 16 bits
 chatbot = Chatbot(model, tokenizer, {prompt_format!a}, {instruction!a})
 encode, predict = chatbot.encode, chatbot.predict  # both take a text, or a list of messages
 """

@@ -21,7 +21,7 @@ from hydra_node.compute.pretrained import translate_library_errors
 from hydra_node.datasets.columns import ChatMessage, Column
 from hydra_node.datasets.languages import instruction
 from hydra_node.errors import InvalidOptionError, UnsupportedModelError
-from hydra_node.events import with_progress
+from hydra_node.events import report_stage, with_progress
 from hydra_node.models.exported.chatting import Chatbot
 from hydra_node.models.huggingface import base_model, mapped_weights
 from hydra_node.models.huggingface.tasks.chat import Dialogue
@@ -117,6 +117,7 @@ class Writer:
         self, chats: Sequence[Chat], max_tokens: int, *, temperature: float = 0.0, seed: int = 0, stage: str
     ) -> list[Answer]:
         """Return the answer to each of the `chats`. `generate_answers` describes the arguments."""
+        report_stage(f"{stage}: 0 of {len(chats):,} rows")  # the first batch can take a minute
         with translate_library_errors("write the answers"):
             prompts = [self._encode(chat) for chat in chats]
             written = dict(with_progress(self.answer(prompts, max_tokens, temperature, seed), len(chats), stage))

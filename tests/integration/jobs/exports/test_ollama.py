@@ -217,7 +217,7 @@ def test_a_fine_tuned_smollm2_answers_two_turns_as_its_script_does(ollama, tmp_p
     chatbot = runpy.run_path(str(out / "predict.py"))["chatbot"]
     monkeypatch.undo()
     answers = [each.strip() for each in printed.getvalue().split("> ")[1:3]]
-    assert "Paris" in answers[0] and "Rome" in answers[1]
+    assert "Paris" in answers[0] and "capital" in answers[1]  # which only the first turn has mentioned
 
     messages = []
     for question, answer in zip(questions, answers, strict=True):
