@@ -70,7 +70,7 @@ with torch.device("meta"):
     transformers.AutoModelForCausalLM.from_config(transformers.AutoConfig.from_pretrained(sys.argv[1]))
 """
 MAX_DRY_RUN_BYTES, MAX_DRY_RUN_RATIO, MAX_PROCESS_BYTES = 1.5e9, 2, 8e9
-BASE_GIGABYTES, LAYER_GIGABYTES = 5.5, 0.2
+BASE_GIGABYTES, LAYER_GIGABYTES, LONG_TEXT_GIGABYTES = 5.3, 0.25, 16
 STEPS, ROWS = 2, 5
 SLAB = 1 << 22
 BFLOAT16_ONE = 0x3F80
@@ -233,9 +233,8 @@ def main() -> int:
         result.write(arguments.json, "large_model", rows, packages, mode=MODE, checks=checks, config=config)
 
     with workspace.locked(arguments.json) as folder:
-        options = with_keys(folder, options, memory=memory)
         if "dry-run" in arguments.parts:
-            figures |= measure_dry_run(folder, config, options)
+            figures |= measure_dry_run(folder, config, with_keys(folder, options, memory=LONG_TEXT_GIGABYTES))
             cost, least = figures["dry-run"], figures["meta"]["cpu_seconds"]
             checks[f"a dry run takes at most {MAX_DRY_RUN_BYTES / 1e9:g} GB"] = cost["peak_bytes"] <= MAX_DRY_RUN_BYTES
             checks["a dry run takes at most twice the CPU time"] = cost["cpu_seconds"] <= MAX_DRY_RUN_RATIO * least
@@ -243,7 +242,7 @@ def main() -> int:
         if "job" in arguments.parts:
             checkpoints = arguments.json.absolute().with_suffix(".checkpoint")
             model = write_checkpoint(checkpoints / f"{config['hidden_size']}x{arguments.layers}", config)
-            figures |= program.run(measure_job(folder, model, options, checks))
+            figures |= program.run(measure_job(folder, model, with_keys(folder, options, memory=memory), checks))
             save()
     for name, metrics in figures.items():
         parts = (
