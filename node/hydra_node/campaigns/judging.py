@@ -12,6 +12,7 @@ import msgspec
 
 from hydra_node.campaigns import answer_pairs, create, data_sources, rounds
 from hydra_node.campaigns.answer_pairs import Answerer, PairToJudge
+from hydra_node.campaigns.control_pairs import control_pairs
 from hydra_node.campaigns.prompts import require_size
 from hydra_node.campaigns.request import CampaignRequest
 from hydra_node.campaigns.reviews import Reviews
@@ -61,7 +62,12 @@ def open_judging(session: Session, request: CampaignRequest, answer: Answerer, *
         pairs = _load(saved)
     else:
         pairs = answer_pairs.write_pairs(session, request, source, answer)
-    prompts = _post(session, request, pairs)
+    if controls := control_pairs(pairs):
+        session.note(
+            f"one model's answers are nearly always longer, so judges also get {pluralize(len(controls), 'pair')} with "
+            "an answer to another prompt; those show who reads, and count for neither model"
+        )
+    prompts = _post(session, request, [*pairs, *controls])
     filesystem.private_directory(saved.parent)
     filesystem.write_private(saved, msgspec.json.encode(pairs))
 
