@@ -127,7 +127,7 @@ def add_up(
     for indexed in uploads:
         judge = indexed.upload.received.contributor
         for place, item in enumerate(indexed.items):
-            if item.row and item.state in IN_DATASET and judge not in state.texts.ignored:
+            if item.row and item.state in IN_DATASET and judge not in state.texts.ignored and _is_in_order(item.row):
                 vote = PairVote.of(judge, state.terms.columns, item.row)
                 cast.setdefault((judge, vote.pair), (vote, item.row, indexed.submission, place))
     ratings = rate_judges([vote for vote, *_ in cast.values()])
@@ -153,6 +153,12 @@ def add_up(
         for key, row in rows.items()
     ]
     return JudgedPairs(pairs, guesses)
+
+
+def _is_in_order(row: Mapping[str, Any]) -> bool:
+    """Return whether a judgment has its answers as they were posted. No validator may have looked at it."""
+    posted = judgments.blind_pair(*(row[name] for name in judgments.POSTED))
+    return bool(posted[judgments.ANSWER_A] == row[judgments.ANSWER_A])
 
 
 def find_disagreements(pairs: Sequence[JudgedPair]) -> list[JudgedPair]:

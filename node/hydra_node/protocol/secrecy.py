@@ -31,14 +31,22 @@ def is_secret(history: EventStore, campaign: int) -> bool:
     return not is_over and (not job.started_at or history.now < job.work_end)
 
 
-def find_source(history: EventStore, submission: int) -> int:
-    """Return the ID of another running campaign to which somebody else has given a submission's file before, or 0."""
+def find_source(history: EventStore, submission: int, *, is_sealed: bool = False) -> int:
+    """Return the ID of a running campaign to which somebody else has given a submission's file before, or 0.
+
+    The submission's own campaign counts only if it `is_sealed`.
+    """
     own = None if history.is_hosted else history.latest(Revealed, submission_id=submission)
     if own is None:
         return 0
-    others = (each for each in running_jobs(history) if each != own.job_id)
-    earlier = (history.latest(Revealed, before=own, job_id=each, cid=own.cid) for each in others)
-    return next((each.job_id for each in earlier if each and each.contributor != own.contributor), 0)
+    others = (each for each in running_jobs(history) if is_sealed or each != own.job_id)
+    for campaign in others:
+        earlier = history.latest(Revealed, before=own, job_id=campaign, cid=own.cid)
+        while earlier and earlier.contributor == own.contributor:  # who may reveal one file several times
+            earlier = history.latest(Revealed, before=earlier, job_id=campaign, cid=own.cid)
+        if earlier:
+            return campaign
+    return 0
 
 
 def seal_payload(host: Host, client: ChainClient, campaign: int, payload: Cid) -> None:

@@ -67,6 +67,14 @@ def test_guesses_are_left_out_before_any_score_and_the_download_has_the_columns_
     assert (first["agreement"], first["support"]) == ("unanimous", 1)
 
 
+def test_a_last_judge_cannot_turn_the_others_votes_around_by_exchanging_the_answers(tmp_path):
+    votes = [
+        (pair | {"answer_a": pair["answer_b"], "answer_b": pair["answer_a"]}, right_choice(pair)) for pair in PAIRS
+    ]
+    data, _, _ = dataset_of(collect(tmp_path, [judge(), judge(), Judge("any", votes)]), tmp_path)
+    assert len(data) == 40 and all(each.startswith("It is") for each in chosen(data))
+
+
 def test_ties_and_even_splits_are_counted_and_give_no_row(tmp_path):
     votes = [(Choice.TIE, Choice.A), (Choice.TIE, Choice.B)]
     collection = collect(tmp_path, [Judge("any", list(zip(PAIRS, each, strict=False))) for each in votes])

@@ -15,6 +15,7 @@ from pathlib import Path
 from hydra_node.chain.bindings.events import ResultProposed, RoundOpened
 from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Result
 from hydra_node.chain.contracts import ceilings, lifecycle
+from hydra_node.datasets import judgments
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.events import Notice
@@ -346,7 +347,8 @@ class CampaignJudge(Judge):
                 scoring = SandboxedScoring(scheduler, self.job_id, policy, host.ipfs, self._features_folder)
                 async with scheduler.paid() if self.job.started_at else scheduler.trial():
                     await scoring.count_reference()
-                self._loaded = Payloads(host, scoring, stall, partial(find_source, self._history))
+                source_of = partial(find_source, self._history, is_sealed=judgments.are_sealed(policy.columns))
+                self._loaded = Payloads(host, scoring, stall, source_of)
             return self._loaded
 
     async def _fetch_models(self, policy: CampaignPolicy) -> None:

@@ -35,7 +35,8 @@ class JudgmentScorer:
 
     def __init__(self, prompts: Prompts) -> None:
         self.view = prompts.view
-        self._answered = AnsweredPrompts(prompts)
+        # Even on a host, pairs never change. A judge could otherwise invent some, or exchange a pair's answers.
+        self._answered = AnsweredPrompts(replace(prompts, may_change=False))
         self._is_sealed = judgments.are_sealed(self.view.columns)
         self._salts: dict[float, str] = {}  # the first account that has used each
         self._received: list[_Received] = []
@@ -75,11 +76,7 @@ class JudgmentScorer:
 
     def finish(self) -> CampaignScore:
         """Return the final scores of all submissions that were added."""
-        # A host's people may answer pairs that no policy has, and so could send one pair in both orders.
-        first: dict[tuple[str, bytes], PairVote] = {}
-        for vote in (vote for each in self._received for vote in each.votes.values()):
-            first.setdefault((vote.judge, vote.pair), vote)
-        ratings = rate_judges(list(first.values()))
+        ratings = rate_judges([vote for each in self._received for vote in each.votes.values()])
         # A judge who comes last knows which pairs nobody will check, so those earn no more than the checked ones.
         allowances = defaultdict(int, {judge: len(each.compared) for judge, each in ratings.items()})
         scores = []
@@ -87,8 +84,8 @@ class JudgmentScorer:
             buckets, reasons, unchecked = list(score.buckets), list(score.reasons), []
             for place, vote in votes.items():
                 rating = ratings[vote.judge]
-                if first[vote.judge, vote.pair] is not vote or rating.is_guessing:
-                    buckets[place], reasons[place] = 0, GUESSING if rating.is_guessing else rule.ALREADY_ANSWERED
+                if rating.is_guessing:
+                    buckets[place], reasons[place] = 0, GUESSING
                     continue
                 if vote.pair not in rating.compared:
                     unchecked.append(place)

@@ -2,10 +2,13 @@
 
 import hashlib
 import random
+import re
 
 import pytest
 
 from harness.judging import VIEW, Judge, ScoredJudges, longer_of
+from hydra_node.campaigns.answer_pairs import PairToJudge
+from hydra_node.campaigns.control_pairs import control_pairs
 from hydra_node.datasets import items, judgments
 from hydra_node.datasets.judgments import Choice
 from hydra_node.protocol.campaigns.prompts import Prompts
@@ -124,7 +127,24 @@ def test_a_pair_counts_once_for_a_judge_and_only_if_it_was_posted():
     swapped = PAIRS[0] | {"answer_a": PAIRS[0]["answer_b"], "answer_b": PAIRS[0]["answer_a"]}
     found = (*careful(pairs=[PAIRS[0], PAIRS[0], swapped]).encode(), b"junk")
     assert score(VIEW, ("ada", found)) == [("", "already-answered", "unknown-prompt", "malformed")]
-    assert score(VIEW, ("ada", found), may_change=True) == [("", "already-answered", "already-answered", "malformed")]
+    assert score(VIEW, ("ada", found), may_change=True) == score(VIEW, ("ada", found))
+
+
+def test_careful_judges_are_paid_if_the_better_model_always_writes_less():
+    rows = [
+        PairToJudge(f"Task {n}", (f"Do {n}.", f"Task {n}, " + "and so on " * (2 + n % 7)), ("new", "old"))
+        for n in range(60)
+    ]
+    pairs = [judgments.blind_pair(each.prompt, *each.answers) for each in (*rows, *control_pairs(rows))]
+
+    def read(pair):
+        number = pair["prompt"].split()[1]
+        fits = {choice: number == re.search(r"\d+", pair[f"answer_{choice}"])[0] for choice in (Choice.A, Choice.B)}
+        return longer_of(pair).opposite if all(fits.values()) else max(fits, key=fits.get)
+
+    judges = [*[judge("honest", read, pairs)] * 3, *[judge("shorter", GUESSES["shorter"], pairs)] * 3]
+    assert ScoredJudges.of(pairs, judges).pay() == {"honest": 1, "shorter": 0}
+    assert not control_pairs([each._replace(models=("new", "old")[:: (-1) ** n]) for n, each in enumerate(rows)])
 
 
 def test_revealing_another_judges_file_as_ones_own_earns_nothing():
