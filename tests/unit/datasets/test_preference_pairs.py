@@ -223,3 +223,9 @@ def test_all_pairs_of_a_prompt_are_on_one_side_of_the_split(tmp_path):
     split = split_dataset(create(save(tmp_path, rows))[0], None)
     assert len(split.validation)
     assert set(split.validation % 40).isdisjoint(split.training % 40)
+
+
+def test_verdicts_that_may_count_from_zero_are_refused(tmp_path):
+    rows = [{"prompt": f"{Q} {n}", "response_1": GOOD, "response_2": BAD, "label": n % 2} for n in range(4)]
+    with pytest.raises(InvalidDataError, match="0 may mean a tie or the first answer"):
+        read(tmp_path, rows)

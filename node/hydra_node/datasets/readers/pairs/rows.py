@@ -106,15 +106,23 @@ class PairRows:
         return layout
 
     def _pairs(self, batches: Batches, layout: Layout) -> Records:
+        zero, has_two = "", False
         for batch in batches:
             layout = self._find_layout(batch) or layout  # the files of a folder may differ
             for where, record in batch.records():
+                if numbers := verdicts.numbers_in(record, layout):
+                    zero, has_two = zero or where * ("0" in numbers), has_two or "2" in numbers
                 try:
                     yield where, self._convert(where, record, layout)
                 except UnusablePairError as error:
                     self._left_out[str(error)].add(where)
                 except (ValueError, RecursionError) as error:
                     raise InvalidDataError(f"{where}, {error}") from error
+        if zero and not has_two:
+            raise InvalidDataError(
+                f"{zero} has the verdict 0, and no row has 2, so 0 may mean a tie or the first answer",
+                remedy="write first, second or tie",
+            )
 
     def _convert(self, where: str, record: Record, layout: Layout) -> Record:
         votes = verdicts.read_votes(record, layout)

@@ -15,6 +15,7 @@ _TIE = r"(tie|draw)(_.+)?|tied|equal(ly_.+)?|same|both(_?(good|bad))?|neither|no
 _SIDE = r"(?:(?:model|answer|response|output|option|completion|assistant)_?)?(\w+?)(?:_(?:is_better|wins))?"
 _WORDS = (("a", "b"), ("first", "second"), ("left", "right"))
 _VOTE_FIELDS = "vote|choice|winner|preference|verdict|label|value|score"
+_SCALES = "overall_preference|preference_strength"  # from -3 to 3
 _MAX_VOTES = 100_000
 _SEPARATORS = re.compile(r"""[,;|\[\]]|['"]\s*['"]|['"]""")
 
@@ -46,6 +47,14 @@ def read_votes(record: Record, layout: Layout) -> tuple[Vote, ...]:
     if not layout.verdicts:
         return (scored,) if scored else ()
     return tuple(vote for name in layout.verdicts for vote in _votes_in(record.get(name), name, layout))
+
+
+def numbers_in(record: Record, layout: Layout) -> set[str]:
+    """Return which of "0" and "2" a row's verdicts have, if its answers are called 1 and 2."""
+    if layout.sides != ("1", "2"):
+        return set()
+    cells = (str(record.get(name)) for name in layout.verdicts if not matches(_SCALES, name))
+    return {digit for cell in cells if ":" not in cell for digit in re.findall(r"(?<![\d.])[02](?!\d)", cell)}
 
 
 def _compare_scores(record: Record, layout: Layout) -> Vote | None:
@@ -91,7 +100,7 @@ def _counted_votes(name: str, value: Any, column: str, layout: Layout) -> Iterat
 
 def _to_vote(name: str, column: str, layout: Layout) -> Vote:
     number = values.parse(name)[1]
-    if number is not None and matches("overall_preference|preference_strength", column):  # a scale from -3 to 3
+    if number is not None and matches(_SCALES, column):
         return Vote.TIE if not number else Vote.FIRST if number < 0 else Vote.SECOND
     if name in ("0", "1") and matches("human_ref_a", layout.answers[0]):  # the Stanford Human Preferences
         return Vote.FIRST if name == "1" else Vote.SECOND
