@@ -120,7 +120,7 @@ class ComputerReports:
         if member.is_confirmed:
             return latest
         state = ComputerState.AWAY if latest.state is ComputerState.AWAY else ComputerState.PAUSED
-        return replace(latest, state=state, reason=UNCONFIRMED)
+        return replace(latest, state=state, reason=UNCONFIRMED, card=0, card_speed=0)  # which would enter plans
 
     def _latest(self, name: str, now: float) -> Computer:
         if (name, False) not in self._reports:

@@ -154,9 +154,9 @@ def _plan(
     if chain is not None:
         make_plan = partial(make_plan, ceiling_bytes=chain.escrow.limits().max_memory_bytes or math.inf)
         if chain.deployment.chain_id == HOSTED_CHAIN:
-            make_plan = partial(
-                make_plan, is_hosted=True, computers=() if inputs.trainers else fetch_computers(chain.rpc)
-            )
+            # A module's program identifies its job, so it must not depend on who is online.
+            is_for_all = isinstance(request.model, str | Path) and not inputs.trainers
+            make_plan = partial(make_plan, is_hosted=True, computers=fetch_computers(chain.rpc) if is_for_all else ())
         elif chain.deployment.chain_id in LOCAL_CHAINS:
             make_plan = partial(make_plan, default_links="lan")
 

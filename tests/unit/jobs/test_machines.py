@@ -10,6 +10,7 @@ from hydra_node.jobs.planning.machines import MachineKind, card_speedup
 from hydra_node.models.options import TrainingOptions
 from hydra_node.networks.computers import ComputerState
 from hydra_node.protocol.jobs.estimate import outlasts_job
+from tests.support.validator.members import timing_of
 from tests.unit.jobs.test_job_choices import LAPTOP, speech_plan
 
 
@@ -31,9 +32,11 @@ def test_a_named_card_comes_in_a_larger_computer_unless_the_sponsor_names_that_t
         ([replace(gaming_pc(8, 5e12), state=ComputerState.AWAY)], MachineKind(8)),
         ([gaming_pc(6, 2e12, 8), gaming_pc(12, 9e12, 32)], MachineKind(32, 12, 9e12, is_measured=True)),
         ([*[gaming_pc(8, 5e12)] * 4, gaming_pc(24, 15e12, 64)], MachineKind(16, 8, 5e12, is_measured=True)),
+        ([*[gaming_pc(12, 9e12)] * 2, gaming_pc(6, 1e17)], MachineKind(16, 12, 9e12, is_measured=True)),
+        ([gaming_pc(8, 1e17)], MachineKind(16, 8, 8e13, is_measured=True)),
     ],
 )
-def test_a_hosted_job_fits_the_cards_that_have_most_of_the_speed(computers, expected):
+def test_a_hosted_job_fits_the_larger_half_of_the_cards(computers, expected):
     assert MachineKind.choose(TrainingOptions(), computers) == expected
     assert MachineKind.choose(TrainingOptions(card=0), computers) == MachineKind(8)
 
@@ -51,6 +54,13 @@ def test_only_a_card_that_the_job_fits_shortens_the_time_on_the_organizers_page(
     on_laptop = seconds(8, LAPTOP)
     assert seconds(8, gaming_pc(8, 8e12)) < on_laptop / 2
     assert seconds(8, gaming_pc(6, 8e12)) == seconds(0, gaming_pc(8, 8e12)) == on_laptop
+
+
+def test_a_validator_with_a_card_waits_for_trainers_as_long_as_one_without():
+    assert (
+        timing_of(samples_per_s=50, cpu_samples_per_s=0.1).stall_seconds()
+        == timing_of(samples_per_s=0.1).stall_seconds()
+    )
 
 
 def test_a_validator_declines_only_long_audits_that_outlast_the_job():

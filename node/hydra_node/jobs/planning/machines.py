@@ -5,6 +5,7 @@ by the time that each takes for a large product of matrices. So the sponsor need
 """
 
 import math
+import statistics
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -18,6 +19,7 @@ MIN_CHOSEN_CARD = 6.0  # GB. A job that is planned for a smaller card could be w
 _SPEED_PER_GIGABYTE = 1e12  # multiply-adds per second
 _CARD_EFFICIENCY = 0.5  # a card spends more of its time outside the products than a core does
 _LAUNCH_SECONDS = 0.02  # that a card needs for a micro-batch, however small
+_MAX_SPEED_RATIO = 10  # of a member's report to the speed that is usual for the card's size
 
 
 class MachineKind(NamedTuple):
@@ -41,8 +43,8 @@ class MachineKind(NamedTuple):
     ) -> MachineKind:
         """Return the kind that a sponsor's `options` name, completed from any `computers` of a hosted network.
 
-        If the sponsor names no card, the job is planned for the cards that have at least half of all cards' speed. So
-        one old card does not make a job round its weights, and one large card does not shut out all others.
+        If the sponsor names no card, the job is planned for the larger half of the members' cards. So one old card
+        does not make a job round its weights, and among three or more, no one report decides anything.
         The memory is at most `ceiling_bytes`, which is what the network requires of its validators.
         """
         present = [each for each in computers if each.state is not ComputerState.AWAY]
@@ -55,8 +57,9 @@ class MachineKind(NamedTuple):
         memory = options.memory
         if memory == DEFAULT_MEMORY:
             memory = max(memory, min((each.memory for each in owners), default=CARD_HOST_MEMORY))
-        speeds = sorted(each.card_speed for each in owners) or [_SPEED_PER_GIGABYTE * card]
-        return cls(min(memory, ceiling_bytes / 1e9), card, speeds[(len(speeds) - 1) // 2], is_measured=bool(owners))
+        usual = _SPEED_PER_GIGABYTE * card
+        speed = min(statistics.median_low([each.card_speed for each in owners] or [usual]), _MAX_SPEED_RATIO * usual)
+        return cls(min(memory, ceiling_bytes / 1e9), card, speed, is_measured=bool(owners))
 
 
 def has_card(computer: Computer, gigabytes: float) -> bool:
@@ -81,7 +84,5 @@ def card_speedup(card_speed: float, core_speed: float, micro_batch_seconds: floa
 
 
 def _typical_card(owners: Sequence[Computer]) -> float:
-    """Return the most GB that the cards with half of the `owners`' total speed have, or 0 without any owner."""
-    half = sum(each.card_speed for each in owners) / 2
-    sizes = sorted({each.card for each in owners}, reverse=True)
-    return next((size for size in sizes if sum(each.card_speed for each in owners if each.card >= size) >= half), 0.0)
+    """Return the most GB that at least half of the `owners`' cards have, or 0 without any owner."""
+    return statistics.median_high([each.card for each in owners] or [0.0])
