@@ -58,7 +58,7 @@ class TrainingJudge(Judge):
         self._resources: JobResources | None = None
         self._report = partial(services.report_job, job_id)
         self._round: TrainingRound | None = None
-        self._samples_per_s = 0.0
+        self._samples_per_s = self._cpu_samples_per_s = 0.0
         self._member: CommitteeMember | None = None
         self._loading = ShrinkingPool(2, "inputs")  # a sponsor can make these threads wait
 
@@ -92,9 +92,8 @@ class TrainingJudge(Judge):
         resources = await self._load()
         if self.job.started_at:
             return 0.0  # a juror needs the model only for accusations
-        self._samples_per_s = await job_resources.assess(resources, self._loading)
-        if resources.settings.device != CPU:  # the deadlines rest on the CPU, but the card sets the pace of the audits
-            self._samples_per_s = await self._measure(resources)
+        self._cpu_samples_per_s = await job_resources.assess(resources, self._loading)
+        await self._measure(resources)
         seconds = audit_seconds(resources.spec, resources.terms, self._samples_per_s, self._tickets_share())
         if outlasts_job(seconds, self.job.duration) and not certification_timing.is_best_effort(
             resources.spec, self._clock
@@ -111,19 +110,25 @@ class TrainingJudge(Judge):
         self.spare_stake = await self._watch.call(self._client.training.bond_of, self.job_id)
         return seconds
 
-    async def _measure(self, resources: JobResources) -> float:
-        """Return how many of the job's samples this validator recomputes in a second, on a GPU if it has one."""
-        return await resources.compute("the model", partial(sandboxed.measure, resources.settings))
+    async def _measure(self, resources: JobResources) -> None:
+        """Time the job on the CPU, on which all deadlines rest, and on any card, which sets the pace of the audits."""
+        if not self._cpu_samples_per_s:
+            on_cpu = partial(sandboxed.measure, resources.settings._replace(device=CPU))
+            self._cpu_samples_per_s = await resources.compute("the model", on_cpu)
+        self._samples_per_s = self._cpu_samples_per_s
+        if resources.settings.device != CPU:
+            self._samples_per_s = await resources.compute("the model", partial(sandboxed.measure, resources.settings))
 
     async def follow(self) -> None:
         """Check, certify and spot-check the job's steps as a member of its committee, until canceled."""
         resources = await self._load()
         if not self._samples_per_s:  # another process has accepted the job
-            self._samples_per_s = await self._measure(resources)
+            await self._measure(resources)
         if not self._find(events.TrainerJoined):  # such a job could otherwise hold its model in memory for days
             resources.close()
         spec, terms = resources.spec, resources.terms
-        timing = AuditTiming(spec, terms, self._clock, self.job.duration, self.job.window, self._samples_per_s)
+        speeds = self._samples_per_s, self._cpu_samples_per_s
+        timing = AuditTiming(spec, terms, self._clock, self.job.duration, self.job.window, *speeds)
         # Ed25519 signatures are deterministic, so the secret outlasts the process. It is never sent.
         secret = self.services.host.identity.sign(resources.protocol.encode(), domain="audit-sampling")
         self._member = CommitteeMember(resources, ReplaySampler(spec, terms, self._tickets_share(), secret), timing)

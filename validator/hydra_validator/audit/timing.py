@@ -3,6 +3,7 @@
 They follow from the chain's timing and the member's speed.
 """
 
+import math
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -30,6 +31,7 @@ class AuditTiming:
         duration: The job's duration in seconds.
         window: The job's voting window: the seconds for each phase of a vote.
         samples_per_s: How many samples per second this validator recomputes.
+        cpu_samples_per_s: The same on its CPU, if `samples_per_s` is that of a graphics card.
     """
 
     spec: TrainingSpec
@@ -38,6 +40,7 @@ class AuditTiming:
     duration: int
     window: int
     samples_per_s: float
+    cpu_samples_per_s: float = math.inf
 
     @cached_property
     def segment_steps(self) -> int:
@@ -83,6 +86,7 @@ class AuditTiming:
         # The all-reduce sends up to two vectors, and a validator fetches a third.
         transfer = (estimate.checkpoint_bytes(spec) + 3 * vector_format(spec).width) / HOME_LINK_SPEED
         slowdown: int = 2 ** min(fruitless_launches, MAX_STALL_DOUBLINGS)
-        compute = slowdown * estimate.step_seconds(spec, self.samples_per_s, trainers=1)
+        speed = min(self.samples_per_s, self.cpu_samples_per_s)  # the trainers may have no card
+        compute = slowdown * estimate.step_seconds(spec, speed, trainers=1)
         needed = transfer + compute + estimate.LATENCY_SECONDS
         return max(self.clock.min_stall_seconds, estimate.TIME_MARGIN * needed)
