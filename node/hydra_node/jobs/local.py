@@ -53,6 +53,9 @@ from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.filesystem import write_private
 from hydra_node.system.options import require_type
 
+_NAMED_ONLY_IF_SET = ("beta", "card", "weight_bits")
+"""The options that stored runs may lack. Any new one belongs here, or it would rename every interrupted run."""
+
 
 def plan_locally(session: Session, request: JobRequest) -> Plan:
     """Plan the training of a request on this machine, and report and return the plan, without training."""
@@ -175,7 +178,12 @@ def _for_this_machine(session: Session, request: JobRequest) -> JobRequest:
 
 def _run_name(request: JobRequest, spec: TrainingSpec) -> str:
     """Return a name that two runs share only if they train the same program on the same samples in the same way."""
-    choices = [request.training, request.links, request.spec]
+    options = {
+        name: value
+        for name, value in msgspec.to_builtins(request.training).items()
+        if value is not None or name not in _NAMED_ONLY_IF_SET
+    }
+    choices = [msgspec.Raw(msgspec.json.encode(options)), request.links, request.spec]  # in the fields' own order
     identity = msgspec.json.encode([spec.program, spec.dataset, choices], order="deterministic", enc_hook=str)
     return hashlib.sha256(identity).hexdigest()[:32]
 
