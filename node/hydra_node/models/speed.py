@@ -1,11 +1,13 @@
 """Find how fast one core of this machine trains a job, with as little computing as gives a reliable figure.
 
 A small model is timed. For a large one, a single micro-batch takes minutes, so its speed follows from its operations
-and the time of its first gradient. A dry run without weights has a short benchmark in place of that time.
+and the time of its first gradient. A dry run without weights times one typical matrix of the model instead.
 """
 
 import math
 import time
+import timeit
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from typing import NamedTuple
@@ -16,17 +18,18 @@ from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import first_gradient
 from hydra_node.compute.engine.program import Program
-from hydra_node.compute.exact import devices
+from hydra_node.compute.exact import backends
+from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen
 from hydra_node.compute.spec import EngineSpec
 from hydra_node.events import report_stage
 
 UNKNOWN_GRADIENT = "0" * 64
 """The digest of the first gradient in a plan that has no weights."""
-EFFICIENCY = 1.0
-"""A model's operations per second, relative to the multiply-adds of `devices.speed`."""
 LONG_SECONDS = 15.0
 """The time of a first gradient beside which its preparations, such as compiling, hardly count."""
 _COUNTED_SAMPLES = 512
+_TIMED_TOKENS, _TIMED_ROWS, _TIMED_RUNS = 256, 1024, 3  # at most, for a fraction of a second in all
 
 
 class Speed(NamedTuple):
@@ -65,7 +68,7 @@ def measure_speed(program: Program, train: SampleSource) -> Speed:
 
 def predict_speed(program: Program, train: SampleSource) -> Speed:
     """Like `measure_speed`, but without running the program, which therefore needs no weights."""
-    return _from_operations(program, train, EFFICIENCY * devices.speed("cpu", time.thread_time), UNKNOWN_GRADIENT)
+    return _from_operations(program, train, _operations_per_second(program), UNKNOWN_GRADIENT)
 
 
 def operations_per_sample(program: Program, train: SampleSource) -> float:
@@ -76,6 +79,37 @@ def operations_per_sample(program: Program, train: SampleSource) -> float:
     shares = map(samples.take, np.arange(len(samples)).reshape(-1, share))
     lengths = [bucket.length for each in shares for bucket in program.buckets_of(each)]
     return sum(map(program.gradient_operations, lengths)) / len(samples)
+
+
+def _operations_per_second(program: Program) -> float:
+    """Time a forward and a backward product with the kind of matrix that holds most of a program's weights.
+
+    The speed depends on its shape, on its encoding and on the tokens in a micro-batch, but not on its values.
+    """
+    manifest = program.manifest
+    matrices = [(each.shape, each.encoding) for each in manifest.frozen if each.name.startswith("state/")]
+    matrices += [(each.shape, Encoding.FLOAT32) for each in manifest.parameters]
+    elements = Counter[tuple[int, int, Encoding]]()
+    for shape, encoding in matrices:
+        elements[min(math.prod(shape[:1]), _TIMED_ROWS), math.prod(shape[1:]), encoding] += math.prod(shape)
+    [((rows, width, encoding), _)] = elements.most_common(1)
+    weight: Frozen = np.zeros((rows, width), np.float32)
+    if encoding is not Encoding.FLOAT32:
+        weight = CompactWeight.of_buffer(
+            encoding, np.zeros(encoding.nbytes(rows * width), np.uint8).data, (rows, width)
+        )
+    usual = manifest.buckets[0]
+    tokens = min(usual.rows * usual.length or _TIMED_TOKENS, _TIMED_TOKENS)
+
+    builder = Builder()
+    matrix = builder.input("weight", ValueKind.FLOAT, (rows, width)).reshape((1, rows, width))
+    forward = matmul(builder.input("tokens", ValueKind.FLOAT, (1, tokens, width)), matrix)
+    graph = builder.finish({"result": matmul(forward, matrix.move(1, 2)).sum([2])})
+    executor = backends.executor({"weight": weight}, cache_weights=manifest.cache_weights)
+    inputs = {"tokens": np.ones((1, tokens, width), np.float32)}
+    # The first run also prepares, so the fastest counts.
+    seconds = min(timeit.repeat(lambda: executor.run(graph, inputs), number=1, repeat=_TIMED_RUNS))
+    return graph.operations / seconds
 
 
 def _from_operations(program: Program, train: SampleSource, operations_per_s: float, digest: str) -> Speed:

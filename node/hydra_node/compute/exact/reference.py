@@ -242,8 +242,8 @@ class ReferenceExecutor(Executor):
         with torch.no_grad(), torch.autocast("cpu", enabled=False):
             for index, node in enumerate(graph.nodes):
                 if node.operator is not Operator.INPUT:
-                    operands = [read(view) for view in node.operands]
-                    results[index] = self._compute(node, operands).contiguous()
+                    sources = [arrays.get(graph.nodes[view.node].name) for view in node.operands]
+                    results[index] = self._evaluate(node, read, sources).contiguous()
                 for source in {index, *(view.node for view in node.operands)}:
                     if last_reader.get(source, index) == index:
                         results.pop(source, None)
@@ -252,6 +252,10 @@ class ReferenceExecutor(Executor):
                 total.add_(read(view))
                 # Processors differ in the sign and payload of the NaNs that they compute, and digests cover those bits.
                 total.view(torch.int32).masked_fill_(total.isnan(), c.NAN_BITS)
+
+    def _evaluate(self, node: Node, read: Callable[[View], Tensor], _inputs: Sequence[Frozen | None]) -> Tensor:
+        """Return a node's result. A subclass may use the stored form of those operands that are inputs."""
+        return self._compute(node, [read(view) for view in node.operands])
 
     def _compute(self, node: Node, operands: Sequence[Tensor]) -> Tensor:
         match node.operator:

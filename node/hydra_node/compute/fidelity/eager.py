@@ -15,11 +15,12 @@ from torch._ops import OpOverload
 from hydra_node.compute.exact import backends, tracing
 from hydra_node.compute.exact.builder import Builder, Value
 from hydra_node.compute.exact.dispatch import EagerDispatchMode
-from hydra_node.compute.exact.graph import Array, Node, Operator, Shape
+from hydra_node.compute.exact.graph import Array, Node, Operator, Shape, View
 from hydra_node.compute.exact.lowering.randomness import KeyedRandom
 from hydra_node.compute.exact.reference import ReferenceExecutor
 from hydra_node.compute.exact.seeding import LOCK
 from hydra_node.compute.exact.symbolic import Recorder, to_array
+from hydra_node.compute.exact.weights import CompactWeight, Frozen
 from hydra_node.compute.fidelity import wide_products
 from hydra_node.system import mapped_files
 
@@ -163,6 +164,19 @@ class UnroundedExecutor(ReferenceExecutor):
 
     Its results can be compared closely with torch's, but their bits depend on the machine.
     """
+
+    def _evaluate(self, node: Node, read: Callable[[View], Tensor], inputs: Sequence[Frozen | None]) -> Tensor:
+        match node.operator, node.operands, inputs:
+            case Operator.MATMUL, (left, right), (_, CompactWeight(shape=(rows, width)) as weight):
+                layout = (right.shape, right.strides[1:])
+                if layout in (((1, rows, width), (width, 1)), ((1, width, rows), (1, width))):
+                    return wide_products.multiply_frozen(read(left), weight, is_transposed=right.strides[2] == 1)
+            case Operator.GATHER, (table, index), (CompactWeight() as weight, _):
+                wanted = read(index).tolist()
+                is_whole = table.shape == weight.shape and table.runs() == [(weight.size, 1)]
+                if is_whole and 0 <= min(wanted) <= max(wanted) < table.shape[0]:
+                    return torch.cat([wide_products.rows_of(weight, row, row + 1) for row in wanted])
+        return super()._evaluate(node, read, inputs)
 
     def _compute(self, node: Node, operands: Sequence[Tensor]) -> Tensor:
         if node.operator in _ORDINARY:
