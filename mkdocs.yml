@@ -48,6 +48,7 @@ nav:
       - how-to/install.md
       - how-to/train-locally.md
       - how-to/fine-tune.md
+      - how-to/preferences.md
       - how-to/archive.md
       - how-to/evaluate.md
       - how-to/python.md

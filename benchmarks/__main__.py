@@ -102,6 +102,7 @@ BENCHMARKS = (
         options=("--model", "sentence-transformers/all-MiniLM-L6-v2", "--data"),
         datasets=(data.SUPPORT_REQUESTS,),
     ),
+    Benchmark("preferences", "DPO on preference pairs, against TRL", datasets=(data.HARMLESS_PAIRS,)),
     Benchmark("gpu", "the launches and memory traffic of a LoRA gradient on a GPU", options=("--counts",)),
     Benchmark(
         "memory",

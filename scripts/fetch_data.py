@@ -41,6 +41,7 @@ CENSUS_HEADER = (
     "age,workclass,fnlwgt,education,education_num,marital_status,occupation,relationship,race,sex,"
     "capital_gain,capital_loss,hours_per_week,native_country,label"
 )
+PAIR_COUNT = 1800
 PHOTO_CLASSES = ("Apple", "Juice", "Melon", "Milk", "Pear", "Pepper", "Tomato", "Yoghurt")
 PHOTO_COUNT = 1800
 PHOTO_PIXELS = (128, 128)
@@ -72,6 +73,12 @@ def judged_answers(test_set: bytes) -> bytes:
         for each in json.loads(test_set)
     )
     return "".join(json.dumps(row) + "\n" for row in rows).encode()
+
+
+def harmless_pairs(packed: bytes) -> bytes:
+    """Return the first pairs of a compressed JSON Lines file."""
+    with gzip.open(io.BytesIO(packed)) as lines:
+        return b"".join(itertools.islice(lines, PAIR_COUNT))
 
 
 def census(table: bytes) -> bytes:
@@ -308,6 +315,13 @@ DATASETS = (
         convert=field_recordings,
         compress=True,
         max_bytes=MAX_SPEECH_BYTES,
+    ),
+    Dataset(
+        data.HARMLESS_PAIRS,
+        [f"{GITHUB}/anthropics/hh-rlhf/master/harmless-base/test.jsonl.gz"],
+        "7de1aa55165328cf74a031c2ef917a47a0d3f7458d0a9bcafa671759b95e05a6",
+        convert=harmless_pairs,
+        compress=True,
     ),
     Dataset(
         data.INTENTS,

@@ -60,6 +60,8 @@ def as_published(dataset: Dataset, copy: Path) -> list[bytes]:
     content = gzip.decompress(copy.read_bytes()) if dataset.compress else copy.read_bytes()
     if not dataset.convert:
         return [content]
+    if dataset.name == data.HARMLESS_PAIRS:
+        return [gzip.compress(content * 2, compresslevel=1)]
     _, *rows = csv.reader(io.StringIO(content.decode(), newline=""))
     if dataset.name == data.CENSUS:
         return ["\n".join(", ".join(cell or "?" for cell in row) for row in rows * 2).encode()]

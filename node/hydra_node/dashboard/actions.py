@@ -127,6 +127,8 @@ class _Columns(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     text: str = ""
     prompt: str = ""
     completion: str = ""
+    chosen: str = ""
+    rejected: str = ""
     tier: str = ""
     keep_marks: bool = False
     sheet: str = ""

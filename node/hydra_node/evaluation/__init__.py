@@ -13,6 +13,7 @@ The last two run exported folders through `predictions`, so their scores are tho
 `transcripts` counts the errors of speech models, and `decoding` fits their n-gram models.
 A language model also writes `answers` for a test set, which `answer_metrics` scores. `published` runs a model
 that is no export.
+`pairs` scores a language model on preference pairs, and `pair_text` describes that.
 `results` holds the findings as plain data, and `validation_text` and `outcome_text` put them into words.
 
 To add a metric, extend `metrics.Metric` and `predictions.metric_of`. Start reading at `assessment`.

@@ -38,7 +38,7 @@ from hydra_node.models import builtin
 from hydra_node.models.draft import Draft, FrozenEmbeddings
 from hydra_node.models.exported.baseline_model import BaselineMethod, BaselineModel, ngram_features
 from hydra_node.models.exported.small_model import LEAF
-from hydra_node.models.recipe import NetworkRecipe, Task
+from hydra_node.models.recipe import NetworkRecipe, Task, ranks_pairs
 from hydra_node.models.tables import trees
 
 FOLDS = 10
@@ -110,7 +110,12 @@ def fit_baseline(data: sharded.DatasetReader, drafted: Draft, recipe: KnownRecip
     """
     split = drafted.split
     metric = metric_of(recipe)
-    if split is None or not len(split.validation) or metric not in (Metric.ACCURACY, Metric.RMSE):
+    if (
+        split is None
+        or not len(split.validation)
+        or metric not in (Metric.ACCURACY, Metric.RMSE)
+        or ranks_pairs(recipe)
+    ):
         return None
     [label] = with_role(recipe.columns, "label")
     if drafted.estimate:

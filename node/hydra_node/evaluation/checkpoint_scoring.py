@@ -20,7 +20,7 @@ from hydra_node.evaluation.metrics import Metric, Prediction
 from hydra_node.evaluation.results import Validation
 from hydra_node.ipfs.blocks import Blocks
 from hydra_node.ipfs.ipld.unixfs import cid_of
-from hydra_node.models.recipe import ModuleRecipe, NetworkRecipe, Recipe, Task, TransformersRecipe
+from hydra_node.models.recipe import ModuleRecipe, NetworkRecipe, Recipe, TransformersRecipe, ranks_pairs
 from hydra_node.models.saving import read_recipe
 
 
@@ -51,7 +51,7 @@ class CheckpointScorer:
         recipe = read_recipe(program)
         writes_text = isinstance(recipe, TransformersRecipe) and recipe.task.generates
         count = scored_samples(program.spec, writes_text=writes_text)
-        if _ranks_pairs(recipe):
+        if ranks_pairs(recipe):
             count = max(count, MIN_SCORED_PAIRS)
         return cls(model, held_out.first(count), recipe, validation or Validation())
 
@@ -83,7 +83,7 @@ class CheckpointScorer:
             scale, _ = self.recipe.output_scaling
             error = estimate(Metric.RMSE, [Prediction(abs(each.loss) * scale**2, 1) for each in scores])
             return {"loss": loss.value, "rmse": error.value, "low": error.low, "high": error.high}
-        if self._has_accuracy() or _ranks_pairs(self.recipe):
+        if self._has_accuracy() or ranks_pairs(self.recipe):
             accuracy = estimate(Metric.ACCURACY, [Prediction(abs(each.correct), each.targets) for each in scores])
             return {"loss": loss.value, "accuracy": accuracy.value, "low": accuracy.low, "high": accuracy.high}
         return {"loss": loss.value, "low": loss.low, "high": loss.high}
@@ -99,7 +99,3 @@ class CheckpointScorer:
     def _criterion(self) -> Criterion:
         is_classifier = self._has_accuracy() and not isinstance(self.recipe, ModuleRecipe)
         return Criterion.ACCURACY if is_classifier else Criterion.LOSS
-
-
-def _ranks_pairs(recipe: Recipe) -> bool:
-    return isinstance(recipe, TransformersRecipe) and recipe.task is Task.PREFERENCE

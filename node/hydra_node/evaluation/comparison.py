@@ -11,6 +11,7 @@ from sklearn.metrics import confusion_matrix
 
 from hydra_node.datasets import languages, sharded
 from hydra_node.datasets.columns import Column, with_role
+from hydra_node.datasets.preferences import has_pairs
 from hydra_node.datasets.readers import Report
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.evaluation import answers, groups, statistics
@@ -19,13 +20,21 @@ from hydra_node.evaluation.answer_options import AnswerOptions
 from hydra_node.evaluation.groups import SliceRows
 from hydra_node.evaluation.holdout import Holdout, HoldoutRows, open_holdout
 from hydra_node.evaluation.metrics import Metric, Prediction, gives_one_answer
+from hydra_node.evaluation.pair_text import warn_of_length
 from hydra_node.evaluation.predictions import KnownRecipe, metric_of, predict
-from hydra_node.evaluation.results import MIN_ROWS, Confusion, Outcome
+from hydra_node.evaluation.results import MIN_ROWS, Confusion, Outcome, PairReport
 from hydra_node.events import with_progress
 from hydra_node.ipfs.blocks import Blocks
 from hydra_node.models.exported.inferred_recipe import infer_recipe
 from hydra_node.models.options import InvalidRequestError
-from hydra_node.models.recipe import RECIPE_FILE, ModuleRecipe, decode_recipe, is_language_model
+from hydra_node.models.recipe import (
+    RECIPE_FILE,
+    ModuleRecipe,
+    TransformersRecipe,
+    decode_recipe,
+    is_language_model,
+    ranks_pairs,
+)
 
 MAX_CONFUSED_CLASSES = 20
 OTHER_CLASSES = "(others)"
@@ -61,6 +70,7 @@ class _Run(NamedTuple):
     rows: HoldoutRows
     predictions: list[Prediction]
     warnings: Sequence[str] = ()
+    pairs: PairReport | None = None
 
 
 def evaluate_on_test_set(
@@ -85,12 +95,17 @@ def evaluate_on_test_set(
         # Every mistake of the user is found before the first model runs.
         columns = columns or tuple(table.infer_columns(keep_unused=False).values())
         recipes = [recipe or _borrow(each, columns) for each, recipe in zip(contenders, known, strict=True)]
+        if has_pairs(columns):
+            recipes = _on_same_pairs(recipes, next(filter(None, reversed(known)), recipes[-1]))
         readings = [HoldoutRows.read(table, recipe.columns, holdout.only_rows) for recipe in recipes]
         _require_one_task(contenders, recipes, readings)
         groupings = readings[-1].groupings(holdout.group_by)
         questions = [_questions(recipe, rows, answering) for recipe, rows in zip(recipes, readings, strict=True)]
         metric = _answer_metric(recipes[-1], questions[-1], answering, report)
-        runs = [_run(*each) for each in zip(contenders, recipes, readings, strict=True)]
+        if ranks_pairs(recipes[-1]):
+            runs = _rank_pairs(contenders, recipes[-1], readings[-1])
+        else:
+            runs = [_run(*each) for each in zip(contenders, recipes, readings, strict=True)]
 
     name = "the held-out rows" if holdout.only_rows else Path(str(holdout.source)).name
     outcomes = _compare(name, runs, groupings)
@@ -99,7 +114,9 @@ def evaluate_on_test_set(
     answered = []
     for run, asked in zip(runs, questions, strict=True):
         written = answers.write_answers(run.contender.folder, run.contender.name, asked, metric, answering.max_tokens)
-        answered.append(run._replace(metric=metric, predictions=written.predictions, warnings=written.warnings))
+        answered.append(
+            run._replace(metric=metric, predictions=written.predictions, warnings=written.warnings, pairs=None)
+        )
     if answering.answers:
         by_model = {run.contender.name: run.predictions for run in answered}
         answers.save_answers(Path(answering.answers), questions[-1], groupings, by_model)
@@ -195,6 +212,35 @@ def _run(contender: Contender, recipe: KnownRecipe, rows: HoldoutRows) -> _Run:
     return _Run(contender, metric_of(recipe), rows, predict(contender.folder, recipe, tested, classes=classes))
 
 
+def _on_same_pairs(recipes: Sequence[KnownRecipe], latest: KnownRecipe) -> list[KnownRecipe]:
+    """Give all language models the task and the columns of the `latest`, so that DPO can be compared with its start."""
+    if not is_language_model(latest):
+        return list(recipes)
+    changes = {"task": latest.task, "columns": latest.columns}
+    return [replace(each, **changes) if is_language_model(each) else each for each in recipes]
+
+
+def _rank_pairs(contenders: Sequence[Contender], recipe: TransformersRecipe, rows: HoldoutRows) -> list[_Run]:
+    """Let each model rank the pairs, with the first as the reference if all read the pairs as the same tokens."""
+    from hydra_node.evaluation import pairs  # importing transformers takes seconds
+
+    scores = [
+        pairs.score_rows(each.folder, recipe, with_progress(rows, len(rows.places), f"testing {each.name}", "pairs"))
+        for each in contenders
+    ]
+    first, *others = scores
+    start = first if others and all(pairs.are_comparable(each, first) for each in others) else None
+    runs = []
+    for contender, own in zip(contenders, scores, strict=True):
+        ranked = pairs.rank_by_gain(own, start) if start else pairs.rank_by_likelihood(own)
+        run = _Run(contender, Metric.ACCURACY, rows, ranked)
+        if own is not start and any(each.size for each in ranked):
+            report = pairs.report_on_pairs(own, start, statistics.design_effect(rows.keys))
+            run = run._replace(warnings=warn_of_length(report), pairs=report)
+        runs.append(run)
+    return runs
+
+
 def _find_warnings(run: _Run, scored_rows: int) -> list[str]:
     contender = run.contender
     overlap = run.rows.count_in(contender.training, contender.held_out) if contender.training else 0
@@ -215,7 +261,7 @@ def _outcome(test: str, parts: Sequence[SliceRows], run: _Run, reference: _Run |
     large = [each for each in slices if each.rows >= MIN_ROWS]
     scored = [run.predictions[row] for row in parts[0].rows]
     confusion = None
-    if run.metric is Metric.ACCURACY:
+    if run.metric is Metric.ACCURACY and run.rows.classes:
         confusion = count_confusions([each.truth for each in scored], [each.answer for each in scored])
     return Outcome(
         job=contender.job,
@@ -229,6 +275,7 @@ def _outcome(test: str, parts: Sequence[SliceRows], run: _Run, reference: _Run |
         has_failed=gives_one_answer(scored),
         worst=large[0] if large else None,
         confusion=confusion,
+        pairs=run.pairs,
         warnings=_find_warnings(run, overall.rows),
     )
 

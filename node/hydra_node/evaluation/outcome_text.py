@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from hydra_node.datasets.exporting.card import markdown_cell
 from hydra_node.evaluation.metrics import Metric, Verdict
+from hydra_node.evaluation.pair_text import describe_pairs
 from hydra_node.evaluation.results import MIN_ROWS, Outcome, Slice, SliceKind
 from hydra_node.evaluation.validation_text import ONE_ANSWER, describe_speech
 
@@ -97,7 +98,7 @@ def _for_card(outcome: Outcome) -> list[str]:
 
 
 def _findings(outcome: Outcome) -> list[str]:
-    lines = []
+    lines = describe_pairs(outcome.pairs) if outcome.pairs else []
     for kind in _LISTED:
         large = [each for each in outcome.slices if each.kind is kind and each.rows >= MIN_ROWS]
         if large:

@@ -6,21 +6,22 @@ from hydra_node.system.terminal import pluralize, preview_text
 
 _LISTED_GROUPS = 10
 _NAME_CHARACTERS = 60
+_NAME_START = "to see what DPO has changed, name the model from which it started first"
 _MUCH_LONGER = 1.5  # times, which the answers to a few prompts hardly become by chance
 
 
 def describe_pairs(report: PairReport) -> list[str]:
     """Return the lines that follow a model's accuracy on pairs: what that means, and what length alone would score."""
     show = Metric.ACCURACY.format_value
-    likelier = f"the chosen answer is the likelier one, token for token, in {show(report.likelier.value)} of the pairs"
     if report.likelier_before:
         lines = [
             "accuracy is the share of the pairs that the model ranks as people did, by how much likelier each answer "
             "has become; without any change, it is 50%",
-            f"{likelier}; before, in {show(report.likelier_before.value)}",
+            f"the chosen answer is the likelier one, token for token, in {show(report.likelier.value)} of the pairs; "
+            f"before, in {show(report.likelier_before.value)}",
         ]
     else:
-        lines = [f"{likelier}; to see what DPO has changed, evaluate the model from which it started too"]
+        lines = [f"accuracy is the share of the pairs whose chosen answer is likelier, token for token; {_NAME_START}"]
     lines.append(f"always choosing the longer answer: accuracy {_format(report.longer)}")
     kinds = {"longer": report.where_longer_won, "shorter": report.where_shorter_won}
     lines += [f"where people chose the {name} answer: accuracy {_format(each)}" for name, each in kinds.items() if each]

@@ -10,6 +10,7 @@ suits and wrong on all others, so the report also scores the pairs with a longer
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from statistics import fmean
 from typing import NamedTuple
@@ -41,6 +42,7 @@ from hydra_node.evaluation.results import (
 )
 from hydra_node.events import with_progress
 from hydra_node.models.draft import IGNORE_INDEX
+from hydra_node.models.huggingface.chat_layout import words_of_user
 from hydra_node.models.huggingface.generation import Writer
 from hydra_node.models.huggingface.tasks.pair_packing import PairPart
 from hydra_node.models.recipe import TransformersRecipe
@@ -58,6 +60,11 @@ class PairScores(NamedTuple):
     rejected: float
     chosen_tokens: int
     rejected_tokens: int
+
+    @property
+    def tokens(self) -> tuple[int, int]:
+        """Both numbers of tokens. They differ between models that have other tokenizers or limits."""
+        return self.chosen_tokens, self.rejected_tokens
 
 
 Scores = Sequence[PairScores | None]
@@ -93,9 +100,16 @@ def rank_by_gain(scores: Scores, start: Scores) -> list[Prediction]:
     """Return for each pair whether a model favors the chosen answer more than the model with the `start` scores."""
     both = zip(scores, start, strict=True)
     return [
-        _ranking(ours.chosen - ours.rejected, theirs.chosen - theirs.rejected) if ours and theirs else UNSCORED
+        _ranking(ours.chosen - ours.rejected, theirs.chosen - theirs.rejected)
+        if ours and theirs and ours.tokens == theirs.tokens
+        else UNSCORED
         for ours, theirs in both
     ]
+
+
+def are_comparable(scores: Scores, start: Scores) -> bool:
+    """Return whether two models read most pairs as the same tokens, so that one can be the other's reference."""
+    return 2 * sum(each.size for each in rank_by_gain(scores, start)) > sum(map(bool, start))
 
 
 def rank_by_likelihood(scores: Scores) -> list[Prediction]:
@@ -117,7 +131,7 @@ def report_on_pairs(scores: Scores, start: Scores | None, variance_factor: float
     """
     ranked = rank_by_gain(scores, start) if start else rank_by_likelihood(scores)
     rows = [row for row, each in enumerate(ranked) if each.size]
-    longer = [_ranking(each.chosen_tokens, each.rejected_tokens) if each else UNSCORED for each in scores]
+    longer = [_ranking(*each.tokens) if each else UNSCORED for each in scores]
 
     def estimate(predictions: Sequence[Prediction], among: Sequence[int] = rows) -> Estimate:
         return statistics.estimate(
@@ -238,9 +252,9 @@ def _write_answers(folders: tuple[Path, Path], samples: Sequence[Row]) -> tuple[
     def example(index: int) -> Example:
         sample = by_prompt[tuple(prompts[index])]
         chosen = sample["input"][sample["answer"] != PairPart.REJECTED][len(prompts[index]) :]
-        prompt, truth = (
-            str(tokenizer.decode(each, skip_special_tokens=True)) for each in (prompts[index], chosen.tolist())
-        )
+        decode = partial(tokenizer.decode, skip_special_tokens=True)
+        prompt = words_of_user(tokenizer, prompts[index]) if tokenizer.chat_template else decode(prompts[index])
+        truth = decode(chosen.tolist())
         return Example(prompt, truth, *(each[index].text for each in written))
 
     before, after = (fmean(answer.tokens for answer in each) for each in written)

@@ -51,7 +51,7 @@ def metric_of(recipe: KnownRecipe) -> Metric:
         return Metric.ACCURACY
     if recipe.task is Task.TRANSCRIPTION:
         return Metric.CHARACTER_ERROR
-    return Metric.BITS_PER_BYTE if recipe.task.generates else Metric.ACCURACY
+    return Metric.BITS_PER_BYTE if recipe.task.generates and recipe.task is not Task.PREFERENCE else Metric.ACCURACY
 
 
 def predict(

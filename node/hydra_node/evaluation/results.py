@@ -257,6 +257,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
         warnings: What limits these results, such as test rows that were also trained on.
         answers: For a language model, the same results for the answers that it has written, with the `metric` "chrF",
             "exact match" or "exact match of final numbers". None if it has written none.
+        pairs: For preference pairs, how the model's ranking relates to the answers' lengths.
     """
 
     job: int | None
@@ -272,3 +273,4 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     confusion: Confusion | None = None
     warnings: list[str] = []
     answers: Outcome | None = None
+    pairs: PairReport | None = None

@@ -36,9 +36,9 @@ from hydra_node.models.recipe import (
     RECIPE_FILE,
     ModuleRecipe,
     Recipe,
-    Task,
     TransformersRecipe,
     decode_recipe,
+    ranks_pairs,
 )
 from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.models.speech import recognizers
@@ -297,7 +297,7 @@ class ExportCandidates:
         from hydra_node.evaluation.predictions import metric_of
 
         rows = HeldOutRows.open(self.ipfs, self.trained.spec, recipe, validation)
-        if isinstance(recipe, TransformersRecipe) and recipe.task is Task.PREFERENCE:
+        if ranks_pairs(recipe):
             return self._assess_pairs(rows, recipe)
         decoding, trained = self._run_trained(rows, EXAMPLES)
         reference = list(validation.baseline_predictions)

@@ -25,7 +25,7 @@ from hydra_node.jobs.export import check_destination
 from hydra_node.jobs.kept_models import KeptModel, model_folder
 from hydra_node.jobs.named_models import ModelName, check_jobs, open_models
 from hydra_node.models.exported.script import SCRIPT_FILE
-from hydra_node.models.recipe import is_language_model
+from hydra_node.models.recipe import is_language_model, ranks_pairs
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.storage.erasure import is_complete
@@ -118,9 +118,9 @@ async def _evaluate(
         report(busy)
 
     def run() -> list[Outcome]:
-        with_alternative = len(models) == 1 and not holdout.only_rows
+        setting = {"is_alone": len(models) == 1, "is_test_set": not holdout.only_rows}
         home = session.config.home
-        contenders = [each for model in models for each in _contenders(home, model, note, both=with_alternative)]
+        contenders = [each for model in models for each in _contenders(home, model, note, **setting)]
         if len(contenders) == 1 and isinstance(models[0], Path | KeptModel):
             contenders[:0] = _base_model_of(contenders[0], base, note)
         reveal = Pseudonyms(home).reveal
@@ -142,9 +142,13 @@ async def _evaluate(
 
 
 def _contenders(
-    home: Path, model: ExportCandidates | KeptModel | Path | str, note: Report, *, both: bool
+    home: Path, model: ExportCandidates | KeptModel | Path | str, note: Report, *, is_alone: bool, is_test_set: bool
 ) -> list[Contender]:
-    """Build or download a model. With `both`, a job also gives the model that it does not export. Blocking."""
+    """Build or download a model. Blocking.
+
+    A job that `is_alone` also gives the model that it does not export. On its own held-out rows, only DPO does, since a
+    baseline has learned those.
+    """
     from hydra_node.evaluation.comparison import Contender
 
     if isinstance(model, Path):
@@ -156,7 +160,7 @@ def _contenders(
     if isinstance(model, KeptModel):
         folder = model_folder(home, model.number)
         return [Contender(f"job {model.number}", folder, model.number, is_baseline=model.is_baseline)]
-    return model.contenders(with_alternative=both)
+    return model.contenders(with_alternative=is_alone and (is_test_set or ranks_pairs(model.recipe)))
 
 
 def _base_model_of(export: Contender, known: Path | None, note: Report) -> list[Contender]:

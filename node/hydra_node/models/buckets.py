@@ -80,7 +80,7 @@ def max_bucket_count(module: nn.Module, *, is_unrolled: bool = False) -> int:
     return max(FEW_BUCKETS, min(MANY_BUCKETS, (UNROLLED_TENSORS if is_unrolled else TRACED_TENSORS) // len(sizes)))
 
 
-def min_bucket_saving(module: nn.Module, lengths: Counter[int], samples: float) -> float:
+def min_bucket_saving(module: nn.Module, lengths: Counter[int], samples: float, *, is_unrolled: bool = False) -> float:
     """Return the fraction of the training time that one more micro-batch shape must save to be worth tracing.
 
     Each shape delays the job's first step, so a short job requires a larger saving than a long one.
@@ -89,13 +89,14 @@ def min_bucket_saving(module: nn.Module, lengths: Counter[int], samples: float) 
         module: The model.
         lengths: The number of samples of each length, in tokens. It must not be empty.
         samples: The number of samples that one trainer computes in the whole job.
+        is_unrolled: See `max_bucket_count`.
     """
     sizes = [each.numel() for each in module.parameters()]
     if sum(sizes) < SMALL_MODEL_PARAMETERS:
         return MIN_BUCKET_SAVING  # its few buckets delay nothing noticeably
     mean_length = sum(length * count for length, count in lengths.items()) / lengths.total()
     training = sum(sizes) * max(1, mean_length) * samples
-    preparing = PREPARING_PARAMETER_TOKENS * len(sizes)
+    preparing = PREPARING_PARAMETER_TOKENS * len(sizes) * (TRACED_TENSORS / UNROLLED_TENSORS if is_unrolled else 1)
     return min(AMPLE_BUCKET_SAVING, max(MIN_BUCKET_SAVING, preparing / training))
 
 

@@ -369,7 +369,9 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
         share,
         overhead=overhead,
         max_buckets=affordable,
-        min_saving=buckets.min_bucket_saving(drafted.module, lengths, share * drafted.schedule["steps"]),
+        min_saving=buckets.min_bucket_saving(
+            drafted.module, lengths, share * drafted.schedule["steps"], is_unrolled=bool(drafted.stack)
+        ),
         max_rows=1 if drafted.reads_padding else options.micro_batch or drafted.micro_batch,
         row_limit=row_limit,
     )

@@ -298,6 +298,11 @@ def is_language_model(recipe: Recipe | None) -> TypeGuard[TransformersRecipe]:
     return isinstance(recipe, TransformersRecipe) and recipe.task.traits.model_kind == "CAUSAL_LM"
 
 
+def ranks_pairs(recipe: Recipe | None) -> TypeGuard[TransformersRecipe]:
+    """Return whether a recipe is that of a language model which has learned from preference pairs."""
+    return isinstance(recipe, TransformersRecipe) and recipe.task is Task.PREFERENCE
+
+
 def decode_recipe(document: bytes) -> Recipe:
     """Parse and validate the untrusted JSON that says how to rebuild a job's model.
 

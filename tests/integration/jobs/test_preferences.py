@@ -54,6 +54,7 @@ def draft(ipfs, tmp_path):
     return draft
 
 
+@pytest.mark.slow
 def test_the_gradient_is_that_of_dpo_and_the_reference_is_kept(ipfs, draft, tmp_path):
     drafted, _ = draft([PAIR], beta=0.5)
     model, tokenizer = drafted.module, load_tokenizer(tmp_path / "llama")
@@ -132,6 +133,13 @@ def test_dpo_follows_a_chat_job_and_reports_what_it_has_learned(tmp_path):
     assert {each["name"] for each in pairs["groups"]} == {"region=coast", "region=hills"}
     for text in (exported.text, (tmp_path / "dpo/README.md").read_text()):
         assert "always choosing the longer answer" in text and "tokens on average" in text
+
+    test = save(tmp_path / "test.jsonl", polite_pairs(340)[300:])
+    start, trained = client.evaluate(tmp_path / "chat", tmp_path / "dpo", test=test, group_by=["region"])
+    assert start.overall.score.value == 0.5 and trained.overall.score.value > 0.9 and trained.pairs.likelier_before
+    assert {each.name for each in trained.slices} == {"region=coast", "region=hills"}
+    [alone] = client.evaluate(tmp_path / "dpo", test=test)
+    assert alone.overall.score.value == alone.pairs.likelier.value and not alone.confusion
 
 
 @pytest.mark.slow

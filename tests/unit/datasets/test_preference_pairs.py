@@ -8,6 +8,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from hydra_node.datasets import preferences
+from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.exporting.tables import export_parquet
 from hydra_node.datasets.readers import ReadOptions
@@ -118,11 +119,16 @@ def test_two_texts_without_a_prompt_are_divided_after_their_common_words(tmp_pat
     assert list(row.values()) == [[user("The sky is")], [assistant("green.")], [assistant("gray.")]]
 
 
+def test_an_answer_keeps_its_indentation(tmp_path):
+    [row], _ = read(tmp_path, [PLAIN | {"chosen": "    return 12\n"}])
+    assert row["chosen"] == [assistant("    return 12\n")]
+
+
 def test_ties_and_split_votes_are_counted_and_named(tmp_path):
     votes = (["b"] * 3, ["tie", "tie", "a"], ["a", "b", "tie"], [], ["a", "b", "a"], ["tie"])
     rows, report = read(tmp_path, [UNRANKED | {"votes": each} for each in votes])
     assert [row["chosen"] for row in rows] == [[assistant(GOOD)], [assistant(BAD)]]
-    assert "left out 2 row(s) that are ties: pairs.jsonl, line 2; pairs.jsonl, line 6" in report
+    assert "left out 2 row(s) that are ties: pairs.jsonl, line 2, line 6" in report
     assert "left out 1 row(s) that are ambiguous, because no answer has most votes: pairs.jsonl, line 3" in report
     assert "left out 1 row(s) without a verdict: pairs.jsonl, line 4" in report
     assert "kept 1 row(s) whose winner has a majority, but not all votes: pairs.jsonl, line 5" in report
@@ -193,6 +199,12 @@ def test_options_name_the_columns(tmp_path):
 def test_other_tables_with_such_names_are_no_pairs(tmp_path, row):
     with open_table(save(tmp_path, list(map(row, range(30)))), ReadOptions(), print) as table:
         assert not table.has_pairs
+
+
+def test_a_model_of_the_chosen_answers_is_tested_on_the_columns_as_they_are(tmp_path):
+    wanted = [Column("prompt", "text", "prompt"), Column("chosen", "text", "completion")]
+    with open_table(save(tmp_path, [PLAIN]), ReadOptions(), print) as table:
+        assert [row for _, row in table.rows(table.columns_like(wanted))] == [{"prompt": Q, "chosen": GOOD}]
 
 
 def test_pairs_to_judge_keep_their_order_and_need_no_winner(tmp_path):

@@ -6,9 +6,13 @@ import transformers
 from torch.nn.utils.rnn import pad_sequence
 
 from hydra_node.models.draft import IGNORE_INDEX
+from hydra_node.models.huggingface import base_model
+from hydra_node.models.huggingface.layer_stack import REPEATING_TYPES
 from hydra_node.models.huggingface.tasks.chat import MaskedTokens
 from hydra_node.models.huggingface.tasks.pair_packing import SHARING_TYPES, PairBatch, can_share_prompt, pack
+from hydra_node.models.huggingface.tasks.reference_model import with_and_without_adapters
 from hydra_node.models.huggingface.tasks.text import PADDING
+from hydra_node.models.recipe import Task, TransformersRecipe
 from scripts.model_table import MODELS
 
 PAIRS = [
@@ -65,3 +69,21 @@ def test_a_shared_prompt_changes_no_likelihood(model_type):
 )
 def test_any_other_model_reads_two_texts(model_type):
     check(tiny(model_type), shares_prompt=False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("model_type", [*sorted(REPEATING_TYPES), "gpt2"])
+def test_the_reference_is_the_model_before_its_adapters(model_type):
+    def logits(model):
+        return model(input_ids=torch.tensor([[5, 6, 7, 8]]), use_cache=False).logits
+
+    model = tiny(model_type)
+    expected = logits(model)
+    adapted = base_model.select_trainable(model, TransformersRecipe(Task.PREFERENCE, lora=2))
+    trainable = [each for each in adapted.parameters() if each.requires_grad]
+    for each in trainable:
+        each.data += 0.1
+    trained, reference = with_and_without_adapters(adapted, logits)
+    assert reference.equal(expected) and not reference.requires_grad
+    assert trained.equal(logits(adapted)) and not trained.equal(expected)
+    assert all(each.any() for each in torch.autograd.grad(trained.square().sum(), trainable))

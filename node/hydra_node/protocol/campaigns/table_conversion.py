@@ -265,6 +265,7 @@ def _item_value(column: Column, value: Any) -> Any:
 
 def _match_columns(table: Table, columns: Sequence[Column]) -> dict[str, Column]:
     """Return the campaign's columns, keyed by their names in `table`."""
+    table.expect(columns)
     matched: dict[str, Column] = {}
     per_role = Counter(column.role for column in columns)
     for column in columns:

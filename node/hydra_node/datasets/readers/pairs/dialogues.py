@@ -145,12 +145,18 @@ def _without_common_text(prompt: Messages, first: str, second: str) -> tuple[Mes
         asked = prompt[-1]["content"]
         is_repeated = len(asked) >= _MIN_QUOTE and first.startswith(asked) and second.startswith(asked)
         start = len(asked) if is_repeated else 0
-        return prompt, first[start:].strip(), second[start:].strip()
+        return prompt, _rest(first, start), _rest(second, start)
     if first == second:
         raise UnusablePairError("with two equal answers")
     shared = os.path.commonprefix([first, second])  # noqa: RUF071  they are no paths
     start = max(shared.rfind("\n"), 0) or max(shared.rfind(" "), 0) or (0 if shared.isascii() else len(shared))
-    return [ChatMessage(role="user", content=first[:start])], first[start:].strip(), second[start:].strip()
+    return [ChatMessage(role="user", content=first[:start])], _rest(first, start), _rest(second, start)
+
+
+def _rest(text: str, start: int) -> str:
+    """Return a text from `start` on, without the line breaks or the one space that part it from its prompt."""
+    rest = text[start:].lstrip("\r\n")
+    return rest if rest.startswith("  ") else rest.removeprefix(" ")  # code keeps its indentation
 
 
 def _as_answer(cell: Messages | str) -> Messages:

@@ -42,6 +42,7 @@ class PairRows:
         self._options = options
         self._to_judge = to_judge
         self._has_tools = False
+        self._is_off = False
         self._reset()
 
     def _reset(self) -> None:
@@ -50,13 +51,17 @@ class PairRows:
         self._unread_fields = Counter[str]()
         self._rankings: set[bytes] = set()
 
+    def turn_off(self) -> None:
+        """Pass the table on as it is in all later passes."""
+        self._is_off = True
+
     def convert(self, batches: Batches) -> Batches:
         """Make one pass over a table's batches, and yield the rows to read. The first batch decides what they are."""
         self._reset()
         first = next(batches, None)
         if first is None:
             return
-        self.layout = self._find_layout(first)
+        self.layout = None if self._is_off else self._find_layout(first)
         everything = chain([first], batches)
         yield from gather(self._pairs(everything, self.layout)) if self.layout else everything
 
@@ -166,8 +171,11 @@ class _Rows:
             self._places.append(where)
 
     def describe(self, reason: str) -> str:
+        first, *others = self._places
+        file = first.rpartition(", ")[0]
+        places = ", ".join([first, *(each.removeprefix(f"{file}, ") for each in others)])
         unnamed = self._count - len(self._places)
-        return f"{self._count:,} row(s) {reason}: {'; '.join(self._places)}" + f" and {unnamed:,} more" * bool(unnamed)
+        return f"{self._count:,} row(s) {reason}: {places}" + (f" and {unnamed:,} more" if unnamed else "")
 
 
 def _has_answers(batch: RowBatch, layout: Layout) -> bool:

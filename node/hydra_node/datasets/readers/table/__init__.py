@@ -20,7 +20,7 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from hydra_node.datasets import audio, dates
+from hydra_node.datasets import audio, dates, preferences
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.columns import MAX_COLUMNS, Column, ColumnValues, Kind, Role, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, no_effect_error, spell_option
@@ -358,6 +358,13 @@ class Table:
             return [name for name in groups if name in traits]
         return groups
 
+    def expect(self, wanted: Sequence[Column]) -> None:
+        """Read a table of pairs again with its own columns, if the other dataset's `wanted` columns are no pairs."""
+        if self.has_pairs and not preferences.has_pairs(wanted):
+            self._selection.pairs.turn_off()
+            self.profiles, self.count, self._left_out = {}, 0, set()
+            self.scan()
+
     def columns_like(self, wanted: Sequence[Column]) -> dict[str, Column]:
         """Match this table's columns to the `wanted` columns of another dataset, such as the training data.
 
@@ -368,6 +375,7 @@ class Table:
         Raises:
             InvalidDataError: The table lacks a wanted column.
         """
+        self.expect(wanted)
         matched: dict[str, Column] = {}
         options = ReadOptions() if self.has_pairs else self.options  # their columns have been renamed already
         for column in wanted:

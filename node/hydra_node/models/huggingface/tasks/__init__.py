@@ -4,7 +4,8 @@ Each task is a subclass of `preprocessor.Preprocessor`, which a member of `recip
 `text_classification`, the simplest one.
 
 - `text_classification` and `language_modeling` share the tokenizer in `text`. `chat` tokenizes conversations.
-- `preference` teaches a language model which of two answers is better. `pair_packing` reads their prompt only once.
+- `preference` teaches a language model which of two answers is better. `pair_packing` reads their prompt only once,
+  and `reference_model` runs the model without its adapters.
 - `image_classification` classifies photos.
 - `transcription` trains `whisper` on the spectrograms of clips.
 

@@ -33,6 +33,7 @@ from hydra_node.models.huggingface.tasks.chat import (
 from hydra_node.models.huggingface.tasks.language_modeling import LanguageModeling
 from hydra_node.models.huggingface.tasks.pair_packing import ANSWER_FEED, PairBatch, can_share_prompt, pack
 from hydra_node.models.huggingface.tasks.preprocessor import Batch
+from hydra_node.models.huggingface.tasks.reference_model import with_and_without_adapters
 from hydra_node.models.huggingface.tasks.text import capacity_of
 from hydra_node.models.options import InvalidRequestError, TrainingOptions
 
@@ -105,9 +106,8 @@ class PreferenceLearning(LanguageModeling):
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
         """Return each pair's loss, and whether the model ranks it as people did. A model at its start gets a half."""
         pairs = self.pairs(model, batch, self.slots.count(batch["label"].shape[1]) if self.slots else None)
-        with torch.no_grad(), model.disable_adapter():
-            reference = _rounded(torch.sub(*pairs.log_likelihoods(model)))
-        margin = torch.sub(*pairs.log_likelihoods(model))
+        margin, unrounded = with_and_without_adapters(model, lambda each: torch.sub(*pairs.log_likelihoods(each)))
+        reference = _rounded(unrounded)
         gain = _rounded(margin.detach()) - reference
         return {
             "loss": functional.softplus(self._beta * (reference / _STEPS_PER_NAT - margin)),
