@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 import torch
 
-from benchmarks import weight_bits
-from tests.support.training.pretrained import save_model
+from benchmarks import large_model, weight_bits
 
 
 def test_nf4_has_the_levels_of_its_paper() -> None:
@@ -19,7 +18,8 @@ def test_nf4_has_the_levels_of_its_paper() -> None:
 
 @pytest.mark.slow
 def test_every_contender_learns(tmp_path: Path) -> None:
-    model = save_model("llama", tmp_path / "model", hidden_size=64, intermediate_size=64)
+    config = large_model.LLAMA_8B | large_model.TINY | {"num_hidden_layers": 2}
+    model = large_model.write_checkpoint(tmp_path / "model", config)
     rows = [{"prompt": f"What is {n} plus one?", "completion": f"It is {n + 1}."} for n in range(100, 300)]
     (tmp_path / "chats.jsonl").write_text("\n".join(map(json.dumps, rows)))
     arguments = argparse.Namespace(data=tmp_path / "chats.jsonl", model=str(model), steps=4, batch=2, test_rows=4)

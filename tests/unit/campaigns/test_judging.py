@@ -110,6 +110,13 @@ def test_a_sheet_gives_the_posted_pairs_whatever_a_spreadsheet_does_to_their_tex
             assert not any(cell.startswith(("=", "+", "-")) for row in csv.reader(file) for cell in row)
 
 
+def test_a_sheet_may_have_its_headings_in_words(prompts, tmp_path):
+    row = sheets._blank_row(prompts, 0) | {"choice": "a", "own_answer": "Four", "region": "Hills"}
+    reworded = {name.replace("_", " ").capitalize(): cell for name, cell in row.items()}
+    [judged] = read(write_rows(tmp_path / "sheet.jsonl", [reworded]), prompts)
+    assert (judged["choice"], judged["own_answer"], judged["region"]) == ("a", "Four", "Hills")
+
+
 def test_a_file_without_the_pairs_names_is_matched_by_its_texts_in_either_order(prompts, tmp_path):
     pair = prompts.row(1)
     swapped = pair | {"answer_a": pair["answer_b"], "answer_b": pair["answer_a"], "choice": "a"}
