@@ -56,15 +56,15 @@ def seal_payload(host: Host, client: ChainClient, campaign: int, payload: Cid) -
 
 
 def guard_seals(host: Host, client: ChainClient) -> None:
-    """Let a node serve its sealed blocks to validators, and to anybody once their campaign has closed."""
+    """Let a node serve its sealed blocks to validators that seal them too, and to all once their campaign closes."""
     refreshed_at = -math.inf
 
-    def may_unseal(peer: PeerId, campaign: int) -> bool:
+    def may_unseal(peer: PeerId, campaign: int, keeps_seal: bool) -> bool:
         nonlocal refreshed_at
         if time.monotonic() > refreshed_at + _REFRESH_SECONDS:
             client.history.refresh()
             refreshed_at = time.monotonic()
         # Not only the campaign's own validators: a juror must get a file that was also revealed in another campaign.
-        return not is_secret(client.history, campaign) or peer in validator_ids(client)
+        return not is_secret(client.history, campaign) or (keeps_seal and peer in validator_ids(client))
 
     host.exchange.may_unseal = may_unseal

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore import seals, tags
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import ContentNotFoundError, CorruptBlockError
@@ -275,3 +275,16 @@ async def test_a_timeout_that_coincides_with_the_end_of_a_lookup_ends_the_fetch(
         monkeypatch.setattr(exchange, "providers", lookup)
         with pytest.raises(ContentNotFoundError):
             await asyncio.wait_for(exchange.fetch(unixfs.cid_of(b"absent"), timeout=0.4), 20)
+
+
+async def test_a_sealed_block_goes_only_to_a_peer_that_has_sealed_it_too(tmp_path: Path) -> None:
+    store, root = filled(tmp_path / "judge", b"a judgment")
+    seals.seal(store, root, campaign=1)
+    async with peer() as judge, peer(judge) as validator:
+        BlockExchange(judge, store).may_unseal = lambda _peer, _campaign, keeps_seal: keeps_seal
+        own_store = BlockStore(tmp_path / "validator")
+        exchange = BlockExchange(validator, own_store)
+        with pytest.raises(RemoteError, match="not here"):
+            await exchange.request_block(judge.peer_id, root)
+        seals.seal(own_store, root, campaign=1)
+        assert await exchange.request_block(judge.peer_id, root) == store.get(root)

@@ -10,6 +10,9 @@ peers.
 
 On a hosted network, a block goes only to the host, to the node's own member, and to those whom `BlockExchange.allows`
 names. `protocol.access` derives that from the chain. Elsewhere, anybody gets any block that has no seal.
+
+A sealed block goes only to a peer that has sealed it too, and says so in its request's payload. Otherwise a stranger
+could name the block as a job's input, and get it from the validator that fetches it unawares.
 """
 
 import asyncio
@@ -48,6 +51,7 @@ PROTOCOL = BLOCKS_PROTOCOL
 POSSESSION_PROTOCOL = "possession/1"
 """A request is a nonce and a binary CID. The response is the SHA-256 of the nonce and all blocks under that root."""
 NONCE_BYTES = 32
+_KEEPS_SEAL = b"sealed"
 REFUSAL_SECONDS = 5.0
 """How long to keep asking for a block that a peer refuses. The peer may not have seen the chain's permission yet."""
 PROVIDER_TTL = 3600.0
@@ -85,6 +89,7 @@ class BlockExchange:
         allows: On a hosted network, tells whether the member with a given account may get a block. It runs in a thread,
             and may block.
         may_unseal: Likewise, tells whether a peer may get a block that is sealed for the campaign with a given ID.
+            The last argument is whether that peer has sealed the block too.
     """
 
     def __init__(self, node: PeerNode, store: BlockStore, upload_limit: float | None = None) -> None:
@@ -93,7 +98,7 @@ class BlockExchange:
         self.uploads = UploadScheduler(upload_limit, node.origin)
         self.banned = TTLCache[PeerId, None](MAX_BANS, BAN_SECONDS)
         self.allows: Callable[[str, Cid], bool] = lambda _account, _cid: False
-        self.may_unseal: Callable[[PeerId, int], bool] = lambda _peer, _campaign: False
+        self.may_unseal: Callable[[PeerId, int, bool], bool] = lambda _peer, _campaign, _keeps_seal: False
         self._refused = TTLCache[Cid, None](MAX_PARENTS, REFUSAL_SECONDS)
         self._absent = TTLCache[PeerId, None](MAX_BANS, ABSENCE_SECONDS)
         self._parents = FIFOCache[bytes, tuple[PeerId, ...]](MAX_PARENTS)
@@ -241,7 +246,8 @@ class BlockExchange:
             RemoteError: The peer lacks the block or is busy.
             PeerError: The peer did not respond in time, or sent a false block and is now banned.
         """
-        response = await self._node.request(peer, PROTOCOL, bytes(cid), timeout=REQUEST_SECONDS)
+        promise = b"" if seals.campaign_of(self._store, cid) is None else _KEEPS_SEAL
+        response = await self._node.request(peer, PROTOCOL, bytes(cid), promise, timeout=REQUEST_SECONDS)
         block = bytes(response.payload)
         if len(block) > MAX_BLOCK_BYTES or not await to_store_thread(cid.matches, block):
             log_refusal(log, "banning peer %s for sending an invalid block", peer)
@@ -377,7 +383,7 @@ class BlockExchange:
     async def _serve(self, peer: PeerId, message: Message) -> Message:
         cid = Cid.from_bytes(message.body)
         try:
-            size = await self._serving.run(peer, self._size_for, peer, cid)
+            size = await self._serving.run(peer, self._size_for, peer, cid, bytes(message.payload))
             await self._require_access(peer, cid)
             if self._node.is_stranger(peer):
                 # Strangers first wait in a queue of their own, so that no number of them can crowd out the others.
@@ -387,10 +393,10 @@ class BlockExchange:
         except StorageError as error:  # its text would reveal the store's path
             raise BlockUnavailableError(f"block {cid} is not here") from error
 
-    def _size_for(self, peer: PeerId, cid: Cid) -> int:
-        """Return the size of a stored block, unless it is sealed against a `peer`."""
+    def _size_for(self, peer: PeerId, cid: Cid, promise: bytes) -> int:
+        """Return the size of a stored block, unless it is sealed against a `peer` that makes this `promise`."""
         size, campaign = self._store.size(cid), seals.campaign_of(self._store, cid)
-        if campaign is not None and not self.may_unseal(peer, campaign):
+        if campaign is not None and not self.may_unseal(peer, campaign, promise == _KEEPS_SEAL):
             raise BlockUnavailableError(f"block {cid} is not here")
         return size
 
