@@ -67,8 +67,8 @@ class Limits(Options):
     """Maximum fraction of the time that a trainer computes."""
     memory_limit: Annotated[float, Meta(gt=0, le=10**9)] = field(default_factory=_default_memory_limit)
     """Maximum memory of a trainer in MB. Default: three quarters of the computer's memory."""
-    device: str = device_names.AUTO
-    """Where every role computes: auto (tested NVIDIA cards, or else the CPU), cpu, or cards like cuda:0,opencl:1."""
+    device: str = "cpu"
+    """Where every role computes: cpu, auto (tested NVIDIA cards, or else the CPU), or cards like cuda:0,opencl:1."""
     hours: TimeRange | None = None
     """Train only during these hours, such as 22:00-07:30."""
     on_battery: Annotated[bool, Flag("--on-battery/--not-on-battery")] = False

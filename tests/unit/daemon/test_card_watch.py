@@ -217,7 +217,7 @@ async def test_a_running_trainer_says_why_it_does_not_use_its_card(
     monkeypatch.setattr(governor.Governor, "_owner_demand", lambda _self: "")  # other tests keep the processor busy
     monkeypatch.setattr(devices, "_wrong_cards", {})
     volunteer = Client(Config(home=tmp_path)).volunteer
-    volunteer.set_limits(busy_limit=0.25, on_battery=True)
+    volunteer.set_limits(device="auto", busy_limit=0.25, on_battery=True)
     trainer = governor.Governor(LimitSource(tmp_path), Activity.starting(tmp_path, "me", tmp_path))
     applied = asyncio.Queue[Limits]()
     working = "cuda:0: RTX 4060 passes the self-test; 4,000.0 billion multiply-adds/s, 80.0 times as fast as a thread"

@@ -48,7 +48,7 @@ def nvml(monkeypatch):
 
 
 def only_finding(**limits) -> str:
-    (finding,) = diagnostics.check_devices(Limits(**limits))
+    (finding,) = diagnostics.check_devices(Limits(**{"device": "auto"} | limits))
     assert not finding.problem
     return finding.found
 
@@ -62,11 +62,11 @@ def test_a_good_card_is_listed_once_with_its_speed(nvml):
 
 def test_the_setting_that_turns_a_card_off_is_named(nvml, tmp_path):
     reason = "not used, because the setting device is cpu; to use the card, run: hydra-node config set device auto"
-    assert reason in only_finding(device="cpu")
+    assert reason in only_finding(device=Limits().device)
     volunteer = Client(Config(home=tmp_path)).volunteer
-    assert volunteer.status().cards[0].startswith("RTX 4060 is tested when a trainer starts")
-    volunteer.set_limits(device="cpu")
     assert volunteer.status().cards == [f"RTX 4060 is {reason}"]
+    volunteer.set_limits(device="auto")
+    assert volunteer.status().cards[0].startswith("RTX 4060 is tested when a trainer starts")
 
 
 def test_a_missing_extra_comes_with_the_command_for_this_installation(nvml, monkeypatch, tmp_path):

@@ -31,10 +31,9 @@ from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.engine.shares import SampleCosts, SamplePlanner, SamplerPlanValidator
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.compute.engine.throttle import Throttle
-from hydra_node.compute.exact.execution import cancellation_check
+from hydra_node.compute.exact.execution import CPU, cancellation_check
 from hydra_node.compute.spec import vector_format
 from hydra_node.errors import HydraError
-from hydra_node.system.sandbox.device_names import AUTO
 
 # Windows counts CPU time in ticks of 16 ms. Most short measurements are then zero, and only their mean is right.
 _MIN_MEASURED_SECONDS = 0.1 if sys.platform == "win32" else 0.0
@@ -101,7 +100,7 @@ class WorkerOptions:
     """
 
     cpu_limit: float = 1.0
-    device: str = AUTO
+    device: str = CPU
     memory_limit: int | None = None
     threads: int = 1
     remote: RemoteGradient | None = None

@@ -142,8 +142,8 @@ def test_the_setting_reaches_a_clients_operations(tmp_path, monkeypatch):
 
     monkeypatch.delenv("HYDRA_DEVICE", raising=False)
     session = Session(Config(home=tmp_path), print, bool, None)
-    assert session.run(read) == "auto"
-    update({"device": "cpu"}, tmp_path)
     assert session.run(read) == "cpu"
+    update({"device": "auto"}, tmp_path)
+    assert session.run(read) == "auto"
     with pytest.raises(InvalidConfigError, match="invalid device 'gpu'; expected auto, cpu"):
         parse_setting("device", "gpu")
