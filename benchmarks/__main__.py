@@ -103,6 +103,7 @@ BENCHMARKS = (
         datasets=(data.SUPPORT_REQUESTS,),
     ),
     Benchmark("preferences", "DPO on preference pairs, against TRL", datasets=(data.HARMLESS_PAIRS,)),
+    Benchmark("step_cost", "a trainer's CPU time around one step"),
     Benchmark("gpu", "the launches and memory traffic of a LoRA gradient on a GPU", options=("--counts",)),
     Benchmark(
         "memory",

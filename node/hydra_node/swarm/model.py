@@ -17,7 +17,7 @@ import torch
 from blake3 import blake3
 from torch import Tensor, nn
 
-from hydra_node.allreduce.tensor.codec import BLOCK
+from hydra_node.allreduce.tensor.vectors import SCALE_BLOCK
 from hydra_node.compute.engine.state import InvalidStateError
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.swarm import update
@@ -63,11 +63,11 @@ class VectorLayout:
 
     def __init__(self, elements: int, parameters: int, metrics: int, buffers: int, *, lossy: bool) -> None:
         self._elements = elements
-        self._stride = BLOCK if lossy else 1
+        self._stride = SCALE_BLOCK if lossy else 1
         self._ends = np.cumsum([1, 1, 1, 1, parameters, parameters, parameters, metrics, metrics, buffers])
         self._start = math.ceil(elements / self._stride) * self._stride
         self.size = self._start + int(self._ends[-1]) * self._stride
-        if lossy and buffers * BLOCK > max(elements, _MIN_SPACED_LIMIT):
+        if lossy and buffers * SCALE_BLOCK > max(elements, _MIN_SPACED_LIMIT):
             raise UnsupportedLoopError(
                 f"the model's buffers have {buffers:,} elements, too many for a lossy codec",
                 remedy='use codec="fp32", or register constant buffers with persistent=False',

@@ -15,8 +15,8 @@ from hydra_node.allreduce.core.policy import MembershipPolicy
 from hydra_node.allreduce.core.record import EPOCH_VIEWS, MembershipView, Ranges, StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep, StepConstraints
 from hydra_node.allreduce.errors import InvalidCommitProofError, InvalidRecordError
-from hydra_node.allreduce.tensor.codec import BLOCK, Codec, quantize, rounding_key
-from hydra_node.allreduce.tensor.vectors import Vector, from_bytes, raw, vector_digest
+from hydra_node.allreduce.tensor.codec import Codec, quantize, rounding_key
+from hydra_node.allreduce.tensor.vectors import SCALE_BLOCK, Vector, from_bytes, raw, vector_digest
 from tests.simulators.allreduce.schedule import Schedule
 from tests.support.allreduce.mean import weighted_mean
 
@@ -49,7 +49,7 @@ class InvariantChecker:
         self._schedule = schedule
         self._policy = policy
         self._codec = codec
-        bits = 8 * codec.size(BLOCK) // BLOCK
+        bits = 8 * codec.size(SCALE_BLOCK) // SCALE_BLOCK
         self._tolerance = 1e-6 if bits == 32 else max(2**-6, 1.01 / (2 ** (bits - 1) - 1))  # at least one level
         self._fail = fail
         self._work: dict[bytes, Vector] = {}

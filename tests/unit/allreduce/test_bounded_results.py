@@ -14,8 +14,9 @@ from hydra_node.allreduce.core.record import Record, StepRecord
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.reduction import Reduction, SignedSum, sum_message
 from hydra_node.allreduce.tensor import bounds, vectors
-from hydra_node.allreduce.tensor.codec import BLOCK, CODECS, hash_slice, quantize
+from hydra_node.allreduce.tensor.codec import CODECS, hash_slice, quantize
 from hydra_node.allreduce.tensor.sharding import ShardAssignment
+from hydra_node.allreduce.tensor.vectors import SCALE_BLOCK
 from hydra_node.compute.optim.optimizers import norm
 from tests.simulators.allreduce.schedule import Schedule
 from tests.simulators.allreduce.simulator import Simulator
@@ -82,8 +83,8 @@ def test_a_leader_that_owns_everything_cannot_dictate_the_result(leader: type[Pr
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.parametrize("scale", [0.0, 1e-44, 1e-22, 1.0, 1e37])
 def test_a_true_sum_passes_even_if_its_terms_are_parallel_and_rounding_lengthens_it(codec: str, scale: float) -> None:
-    spiky = np.full(64 * BLOCK, 0.07 * scale, np.float32)
-    spiky[::BLOCK] = scale
+    spiky = np.full(64 * SCALE_BLOCK, 0.07 * scale, np.float32)
+    spiky[::SCALE_BLOCK] = scale
     norms = [hash_slice(spiky, len(spiky)).norm] * 3
     for weights in ([1 / 3] * 3, [1e-45] * 3):
         total = np.empty_like(spiky)

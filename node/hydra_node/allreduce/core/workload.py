@@ -21,12 +21,14 @@ class Contribution:
         samples: The local batch size, which weights the vector in the mean.
         telemetry: The timings that the leader uses to plan later steps.
         attachment: At most 64 opaque bytes, which are signed with the gradient and kept in the step's record.
+        is_quantized: Whether the vector has been rounded for the swarm's codec already.
     """
 
     vector: Vector
     samples: int
     telemetry: Telemetry
     attachment: bytes = b""
+    is_quantized: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -148,6 +148,7 @@ class Collective:
         self._fetch = fetch
         self._work: asyncio.Queue[ev.Action] = asyncio.Queue()
         self._codec = CODECS[self._options.codec]
+        quantize(np.zeros(1, DTYPE), self._codec, 0)  # compiles the codec, which later would delay heartbeats
         self._state_lock = asyncio.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: asyncio.TaskGroup | None = None
@@ -452,6 +453,10 @@ class Collective:
         self._state_digest = digest
         return ev.Restored(step, digest, self._workload.constraints)
 
+    def _measure(self, contribution: Contribution, key: int) -> VectorSlice:
+        vector = contribution.vector if contribution.is_quantized else quantize(contribution.vector, self._codec, key)
+        return hash_slice(vector, len(vector))
+
     async def _perform(self, action: ev.Action) -> ev.MemberEvent:
         workload = self._workload
         match action:
@@ -462,9 +467,7 @@ class Collective:
                 contribution = await race(self._leaving.wait(), workload.contribute(step, ranges))
                 if not isinstance(contribution, Contribution):
                     return ev.Tick()
-                vector = contribution.vector
-                key = rounding_key(step, ranges)
-                measured = await asyncio.to_thread(lambda: hash_slice(quantize(vector, self._codec, key), len(vector)))
+                measured = await asyncio.to_thread(self._measure, contribution, rounding_key(step, ranges))
                 return ev.Contributed(step, ranges, contribution, measured, self._state_digest)
             case ev.Apply() if not self._has_state:
                 return ev.RestoreFailed()

@@ -18,7 +18,7 @@ from blake3 import blake3
 
 from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.tensor import vectors
-from hydra_node.allreduce.tensor.vectors import DTYPE, Vector
+from hydra_node.allreduce.tensor.vectors import DTYPE, SCALE_BLOCK, Vector
 
 
 class VectorSlice:
@@ -88,10 +88,7 @@ def hash_slice(values: Vector, size: int, fill: Fill = lambda chunk, at: None, *
     return VectorSlice(values, chunk, tuple(digests), tuple(squares))
 
 
-BLOCK = 128
-"""The number of consecutive vector elements that share one scale factor in the `int8` and `int4` formats."""
-_SCALE = np.dtype("<u2")  # bfloat16, so that its product with a level is exact in float32
-_MIN_SCALE = np.finfo(DTYPE).tiny  # some processors flush smaller numbers to zero
+_SCALE_BYTES = 2  # bfloat16, so that its product with a level is exact in float32
 
 Seed = tuple[int, int]
 """Seeds the stochastic rounding of one chunk: the vector's `rounding_key`, and the chunk's offset in the vector."""
@@ -119,7 +116,7 @@ class Fp32:
 
 
 class Blockwise:
-    """A lossy wire format for gradient vectors: signed integers of 4 or 8 `bits`, with one scale per `BLOCK` elements.
+    """A lossy wire format for gradients: signed integers of 4 or 8 `bits`, with a scale per `SCALE_BLOCK` elements.
 
     Its methods take one float32 chunk of shape `(n,)` at a time. The largest element of a block always takes the top
     level, so that the scale follows from the quantized values.
@@ -132,29 +129,28 @@ class Blockwise:
         self._per_byte = 8 // bits
         self._top = (1 << bits - 1) - 1
         # A block's largest element does not grow, and each of the others by at most one level.
-        self.max_growth = 1 + math.sqrt(BLOCK - 1) / self._top
+        self.max_growth = 1 + math.sqrt(SCALE_BLOCK - 1) / self._top
 
-    def round(self, chunk: Vector, seed: Seed) -> None:
-        """Quantize a chunk in place by seeded stochastic rounding, identically on every machine.
+    def round(self, chunk: Vector, seed: Seed, out: Vector | None = None) -> None:
+        """Quantize a chunk by seeded stochastic rounding, identically on every machine, in place or into `out`.
 
         The values stay float32. A block with a non-finite value becomes NaN.
         """
-        levels, scales = self._normalize(chunk)
-        # Adding uniform noise and rounding down is unbiased. Rounding to the nearest level would erase small values for
-        # good.
-        levels += _dither(levels.shape, seed)
-        np.floor(levels, out=levels)
-        np.clip(levels, -self._top, self._top, out=levels)
-        chunk[:] = _dequantize(levels, scales)[: len(chunk)]
+        from hydra_node.allreduce.tensor import block_loops  # loads Numba, which an idle node does not need
+
+        out = chunk if out is None else out
+        assert out.shape == chunk.shape
+        # The raw generator output is stable across NumPy versions.
+        noise = np.random.Philox(key=seed[0], counter=seed[1]).random_raw(-(-len(chunk) // 8))
+        block_loops.round_blocks(chunk, noise.astype("<u8", copy=False).view(np.uint8), self._top, out)
 
     def pack(self, chunk: Vector) -> memoryview:
         """Serialize a chunk that `round` has quantized, without loss: the blocks' scales, and then the integers."""
-        levels, scales = self._normalize(chunk)
-        codes = (np.clip(levels, -self._top, self._top) + self._top).astype(np.uint8).reshape(-1)
-        if self._per_byte == 2:
-            codes = codes[0::2] | codes[1::2] << np.uint8(4)
-        scale_bytes = (scales.view("<u4") >> 16).astype(_SCALE).tobytes()
-        return memoryview(scale_bytes + codes[: self.size(len(chunk)) - len(scale_bytes)].tobytes())
+        from hydra_node.allreduce.tensor import block_loops
+
+        packed = np.empty(self.size(len(chunk)), np.uint8)
+        block_loops.pack_blocks(np.require(chunk, DTYPE, "CA"), self._top, packed)
+        return packed.data
 
     def unpack(self, data: memoryview, out: Vector) -> None:
         """Decode the bytes that `pack` has produced into the float32 chunk `out`.
@@ -162,61 +158,20 @@ class Blockwise:
         Raises:
             MalformedMessageError: `data` is not the output of `pack` for any quantized chunk.
         """
-        blocks = -(-len(out) // BLOCK)
-        scales = (np.frombuffer(data, _SCALE, blocks).astype("<u4") << 16).view(DTYPE)[:, None]
-        codes = np.frombuffer(data, np.uint8, offset=blocks * _SCALE.itemsize)
-        if self._per_byte == 2:
-            codes = np.stack([codes & 15, codes >> 4], axis=1).reshape(-1)
-        levels = np.zeros((blocks, BLOCK), DTYPE)
-        levels.reshape(-1)[: len(out)] = codes[: len(out)] - DTYPE.type(self._top)
+        from hydra_node.allreduce.tensor import block_loops
+
+        assert len(data) == self.size(len(out))
         # Whoever receives a vector must be able to pack it again, as evidence and for other members.
-        with np.errstate(over="ignore", invalid="ignore"):
-            usable = (scales >= _MIN_SCALE) & np.isfinite(scales * self._top)
-        valid = usable | np.isnan(scales) | (scales.view("<u4") == 0)
-        if not (valid & (np.abs(levels).max(axis=1, keepdims=True) == usable * self._top)).all():
+        if not block_loops.unpack_blocks(np.frombuffer(data, np.uint8), self._top, out):
             raise MalformedMessageError("a quantized block has an invalid scale, or does not use its top level")
-        out[:] = _dequantize(levels, scales)[: len(out)]
 
     def size(self, count: int) -> int:
         """Return the bytes that a chunk of `count` elements takes on the wire, including its scales."""
-        return -(-count // self._per_byte) + _SCALE.itemsize * -(-count // BLOCK)
+        return -(-count // self._per_byte) + _SCALE_BYTES * -(-count // SCALE_BLOCK)
 
     def count(self, size: int) -> int:
         """Return the most elements of one chunk that fit into `size` bytes on the wire."""
-        return max(0, size - _SCALE.itemsize * -(-size // self.size(BLOCK))) * self._per_byte
-
-    def _normalize(self, chunk: Vector) -> tuple[Vector, Vector]:
-        """Return the blocks in units of their scales, and the scales as a column: NaN for non-finite blocks."""
-        blocks = np.zeros((-(-len(chunk) // BLOCK), BLOCK), DTYPE)
-        blocks.reshape(-1)[: len(chunk)] = chunk
-        with np.errstate(invalid="ignore"):
-            scales: Vector = np.abs(blocks).max(axis=1, keepdims=True)
-            scales /= DTYPE.type(self._top)
-        scales[scales < _MIN_SCALE] = 0
-        scales[~np.isfinite(scales)] = np.nan
-        bits = scales.view("<u4")
-        bits &= 0xFFFF0000  # rounds down
-        unusable = ~(scales > 0)
-        blocks[unusable[:, 0]] = 0
-        blocks /= np.where(unusable, DTYPE.type(1), scales)
-        return blocks, scales
-
-
-def _dither(shape: tuple[int, ...], seed: Seed) -> Vector:
-    """Return uniform noise in (0, 1). The raw generator output is stable across NumPy versions."""
-    drawn = np.random.Philox(key=seed[0], counter=seed[1]).random_raw(shape[0] * BLOCK // 8)
-    noise: Vector = drawn.astype("<u8").view("u1").reshape(shape).astype(DTYPE)
-    noise += 0.5
-    noise /= 256
-    return noise
-
-
-def _dequantize(levels: Vector, scales: Vector) -> Vector:
-    """Multiply `levels` by their scales in place and return them flattened."""
-    with np.errstate(invalid="ignore"):
-        levels *= scales
-    levels[np.isnan(scales[:, 0])] = np.nan  # IEEE 754 leaves the bits of a computed NaN to the processor
-    return levels.reshape(-1)
+        return max(0, size - _SCALE_BYTES * -(-size // self.size(SCALE_BLOCK))) * self._per_byte
 
 
 Codec = Fp32 | Blockwise
@@ -272,9 +227,9 @@ def quantize(vector: Vector, codec: Codec, key: int) -> Vector:
     """
     if isinstance(codec, Fp32):
         return vector
-    result = vector.astype(vectors.DTYPE)
+    source, result = np.require(vector, DTYPE, "CA"), np.empty(len(vector), DTYPE)
     for part in _chunks(len(result)):
-        codec.round(result[part], (key, part.start))
+        codec.round(source[part], (key, part.start), result[part])
     return result
 
 

@@ -24,6 +24,8 @@ MIN_CHUNK = 1024
 DTYPE = np.dtype("<f4")
 BLOCK = 16 * 1024
 """The number of elements that `sum_into` adds at a time, so that they stay in the CPU cache."""
+SCALE_BLOCK = 128
+"""The number of consecutive elements that share one scale factor in the `int8` and `int4` formats."""
 ROW = 16 * 1024
 """The number of squares that `squared_norm` adds in float32 before it continues in float64."""
 NORM_SLACK = 1.01  # far above the factor by which the computed norms of one vector differ between machines

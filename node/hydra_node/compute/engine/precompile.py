@@ -14,7 +14,8 @@ from hydra_node.system.allocator import infrequent_garbage_collection
 
 @functools.cache
 def compile_kernels() -> list[Any]:
-    """Compile the Numba functions that run graphs and optimizers, or load them from the cache, and return them."""
+    """Compile the Numba functions of graphs, codecs and optimizers, or load them from the cache, and return them."""
+    from hydra_node.allreduce.tensor import block_loops
     from hydra_node.compute.exact.fused import executor, machine
     from hydra_node.compute.optim import loops
 
@@ -29,5 +30,6 @@ def compile_kernels() -> list[Any]:
             loops.sgd(vector, gradient, vector, loops.SgdFactors(zero, zero, zero))
             loops.adamw(vector, gradient, vector, vector, factors)
             loops.sum_of_squares(gradient)
-        loops.multiply(np.eye(2), np.eye(2))
-    return [machine.run, loops.sgd, loops.adamw, loops.multiply, loops.sum_of_squares]
+        loops.gram(loops.multiply(np.eye(2), np.eye(2)))
+    optimizing = (loops.sgd, loops.adamw, loops.multiply, loops.gram, loops.sum_of_squares)
+    return [machine.run, *optimizing, *block_loops.KERNELS]

@@ -239,7 +239,8 @@ class TrainingWorkload:
         expected = self._planner.foresee(sampler_state, self._me, ranges)
         if expected and (self._has_frozen_layers or self._fetches) and step + 1 < self.spec.steps:
             self._look_ahead(expected)
-        return Contribution(computed.vector, count, telemetry, attachment(computed, self.swarm, step, self._me))
+        attached = attachment(computed, self.swarm, step, self._me)
+        return Contribution(computed.vector, count, telemetry, attached, is_quantized=True)
 
     def gradient(self, model: Model, samples: Samples, step: int) -> Gradient:
         """Compute the gradient of this trainer's samples in the worker thread.

@@ -15,6 +15,7 @@ Vector = npt.NDArray[np.float32]
 Matrix = npt.NDArray[np.float64]
 
 LANES = 256
+_TILE = 256  # columns of a product, whose operands stay in the processor's cache
 
 
 def _compile[Function: Callable[..., Any]](function: Function) -> Function:
@@ -89,9 +90,40 @@ def sum_of_squares(vector: Vector) -> float:
 def multiply(left: Matrix, right: Matrix) -> Matrix:
     """Return the product of two float64 matrices. Unlike a BLAS library, this adds each sum's terms in their order."""
     product = np.zeros((left.shape[0], right.shape[1]), np.float64)
-    for row in range(left.shape[0]):
-        for term in range(left.shape[1]):
-            factor = left[row, term]
-            for column in range(right.shape[1]):
-                product[row, column] += factor * right[term, column]
+    terms = left.shape[1]
+    for start in range(0, right.shape[1], _TILE):
+        stop = start + _TILE
+        for row in range(len(left)):
+            total, factors = product[row, start:stop], left[row]
+            for term in range(0, terms - 3, 4):  # loads and stores each sum once for four terms
+                a, b, c, d = factors[term], factors[term + 1], factors[term + 2], factors[term + 3]
+                w, x = right[term, start:stop], right[term + 1, start:stop]
+                y, z = right[term + 2, start:stop], right[term + 3, start:stop]
+                for at in range(len(total)):
+                    total[at] = total[at] + a * w[at] + b * x[at] + c * y[at] + d * z[at]
+            for term in range(terms - terms % 4, terms):
+                a, w = factors[term], right[term, start:stop]
+                for at in range(len(total)):
+                    total[at] += a * w[at]
     return product
+
+
+@_compile
+def gram(rows: Matrix) -> Matrix:
+    """Return `multiply(rows, rows.T)` with the same bits, but faster for a few long rows."""
+    last = len(rows) - 1
+    product = np.empty((len(rows) + 3, len(rows) + 3), np.float64)
+    # One sum waits for its own additions, so eight run side by side. Those past the last row are discarded.
+    for row in range(0, len(rows), 2):
+        a, b = rows[row], rows[min(row + 1, last)]
+        for column in range(row - row % 4, len(rows), 4):
+            w, x = rows[column], rows[min(column + 1, last)]
+            y, z = rows[min(column + 2, last)], rows[min(column + 3, last)]
+            aw = ax = ay = az = bw = bx = by = bz = 0.0
+            for at in range(len(a)):
+                aw, ax, ay, az = aw + a[at] * w[at], ax + a[at] * x[at], ay + a[at] * y[at], az + a[at] * z[at]
+                bw, bx, by, bz = bw + b[at] * w[at], bx + b[at] * x[at], by + b[at] * y[at], bz + b[at] * z[at]
+            for index, total in enumerate((aw, ax, ay, az, bw, bx, by, bz)):
+                i, j = row + index // 4, column + index % 4
+                product[i, j] = product[j, i] = total
+    return product[: len(rows), : len(rows)].copy()

@@ -88,7 +88,8 @@ def equalize(matrix: Vector, mean_squares: Vector, eps: float) -> Vector:
     if rank > width:
         return equalize(matrix.T, mean_squares.T, eps).T
     sums = loops.multiply(np.ones((1, rank)), mean_squares.astype(np.float64, order="C"))
-    return np.asarray(matrix / (np.sqrt(sums) + eps), np.float32)
+    equalized: Vector = np.divide(matrix, np.sqrt(sums) + eps, out=np.empty(matrix.shape, np.float32))
+    return equalized
 
 
 @np.errstate(all="ignore")
@@ -103,9 +104,9 @@ def orthogonalize(matrix: Vector) -> Vector:
     rank, width = matrix.shape
     if rank > width:
         return orthogonalize(matrix.T).T
-    norm = max(math.sqrt(loops.sum_of_squares(matrix.flatten())), _MIN_NORM)
-    rows = matrix.astype(np.float64, order="C") / norm
-    gram = loops.multiply(rows, np.ascontiguousarray(rows.T))
+    norm = max(math.sqrt(loops.sum_of_squares(matrix.ravel())), _MIN_NORM)
+    rows = np.divide(matrix, norm, dtype=np.float64, order="C")
+    gram = loops.gram(rows)
 
     constant, linear, quadratic = _COEFFICIENTS
     identity = np.eye(rank)

@@ -5,6 +5,7 @@ used: `pow` and `cos` differ between math libraries.
 """
 
 import math
+from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
@@ -54,7 +55,7 @@ class Optimizer:
             case MuonSpec():
                 self._muon(settings, step, parameters, gradient)
             case AdamWSpec():
-                self._adamw(settings, step, parameters, gradient)
+                self._adamw(settings, step, parameters, gradient, self.slots["mean"], self.slots["square"])
 
     def _scheduled_lr(self, settings: OptimizerSpec, step: int) -> float:
         lr = settings.lr * min(1.0, (step + 1) / (settings.warmup + 1))
@@ -72,8 +73,8 @@ class Optimizer:
         factors = loops.SgdFactors(np.float32(lr), np.float32(settings.momentum), np.float32(settings.weight_decay))
         loops.sgd(parameters, gradient, self.slots["velocity"], factors)
 
-    def _adamw(self, settings: AdamWSpec, step: int, parameters: Vector, gradient: Vector) -> None:
-        """Apply AdamW's update (Loshchilov and Hutter 2019, algorithm 2)."""
+    def _adamw(self, settings: AdamWSpec, step: int, parameters: Vector, gradient: Vector, *slots: Vector) -> None:
+        """Apply AdamW's update (Loshchilov and Hutter 2019, algorithm 2) to some parameters and their two `slots`."""
         from hydra_node.compute.optim import loops
 
         lr = self._scheduled_lr(settings, step)
@@ -89,24 +90,31 @@ class Optimizer:
             decay=np.float32(1.0 - lr * settings.weight_decay),
             step_size=np.float32(lr / (1.0 - _power(settings.beta1, updates))),
         )
-        loops.adamw(parameters, gradient, self.slots["mean"], self.slots["square"], factors)
+        mean, square = slots
+        loops.adamw(parameters, gradient, mean, square, factors)
 
     @np.errstate(all="ignore")
     def _muon(self, settings: MuonSpec, step: int, parameters: Vector, gradient: Vector) -> None:
         """Apply AdamW's update, which also updates the momentum, and then replace it for the matrices of adapters."""
         lr = self._scheduled_lr(settings, step)
-        decayed = parameters * np.float32(1.0 - lr * settings.weight_decay)
-        self._adamw(settings, step, parameters, gradient)
-        lookahead = self.slots["mean"] * np.float32(settings.beta1) + gradient * np.float32(1.0 - settings.beta1)
-        vectors = (parameters, decayed, lookahead, self.slots["square"])
-        weights, starts, directions, squares = (unflatten(each, self.shapes) for each in vectors)
         if isinstance(settings, BlockMuonSpec):
             blocks = muon.select_blocks(self.shapes)
         else:
             blocks = [(name, (muon.WHOLE, muon.WHOLE)) for name in muon.select_matrices(self.shapes)]
+        parts = defaultdict[str, list[tuple[slice, slice]]](list)
         for name, part in blocks:
-            direction = muon.orthogonalize(muon.equalize(directions[name][part], squares[name][part], settings.eps))
-            weights[name][part] = starts[name][part] - direction * np.float32(lr * muon.rate_factor(name))
+            parts[name].append(part)
+        vectors = (parameters, gradient, self.slots["mean"], self.slots["square"])
+        tensors = [unflatten(each, self.shapes or {"": (self.size,)}) for each in vectors]
+        decay, beta, rest = map(np.float32, (1.0 - lr * settings.weight_decay, settings.beta1, 1.0 - settings.beta1))
+        for name in tensors[0]:  # one at a time, so that the intermediate results stay in the processor's cache
+            weights, slope, mean, square = (each[name] for each in tensors)
+            starts = [weights[part] * decay for part in parts[name]]
+            self._adamw(settings, step, *(each[name].reshape(-1) for each in tensors))
+            for part, start in zip(parts[name], starts, strict=True):
+                lookahead = mean[part] * beta + slope[part] * rest
+                direction = muon.orthogonalize(muon.equalize(lookahead, square[part], settings.eps))
+                weights[part] = start - direction * np.float32(lr * muon.rate_factor(name))
 
 
 def build(spec: EngineSpec, shapes: Shapes) -> Optimizer:

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from hypothesis.extra.numpy import arrays
 
 from hydra_node.allreduce.errors import MalformedMessageError
-from hydra_node.allreduce.tensor.codec import BLOCK, CODECS, VectorFormat, count_packed, pack, quantize, rounding_key
-from hydra_node.allreduce.tensor.vectors import chunk_length
+from hydra_node.allreduce.tensor.codec import CODECS, VectorFormat, count_packed, pack, quantize, rounding_key
+from hydra_node.allreduce.tensor.vectors import SCALE_BLOCK, chunk_length
 
 LEVELS = {"int8": 127, "int4": 7}
 NORMAL = np.random.default_rng(1).standard_normal(100_000).astype("<f4")
@@ -58,8 +58,8 @@ def test_quantization_error_is_below_one_level(name: str) -> None:
 
 
 def test_rounding_is_unbiased_deterministic_and_independent_between_vectors() -> None:
-    values = np.full(64 * 16 * BLOCK, 0.3, "<f4")
-    values[::BLOCK] = 7.0
+    values = np.full(64 * 16 * SCALE_BLOCK, 0.3, "<f4")
+    values[::SCALE_BLOCK] = 7.0
     keys = [rounding_key(1), rounding_key(2), rounding_key(1, [(0, 5)]), rounding_key(1, [(5, 9)])]
     rounded = np.array([quantize(values, CODECS["int4"], key)[values < 1] for key in keys])
     assert np.array_equal(rounded[0], quantize(values, CODECS["int4"], keys[0])[values < 1])
