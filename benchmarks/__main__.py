@@ -104,6 +104,7 @@ BENCHMARKS = (
     ),
     Benchmark("preferences", "DPO on preference pairs, against TRL", datasets=(data.HARMLESS_PAIRS,)),
     Benchmark("step_cost", "a trainer's CPU time around one step"),
+    Benchmark("late_update", "what an update that is one step late costs", datasets=(data.MATH_PROBLEMS,)),
     Benchmark("gpu", "the launches and memory traffic of a LoRA gradient on a GPU", options=("--counts",)),
     Benchmark(
         "memory",

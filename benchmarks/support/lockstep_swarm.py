@@ -18,9 +18,14 @@ from hydra_node.compute.optim import optimizers
 
 
 def train(
-    model: FlatModel, samples: SampleSource, trainers: Sequence[int], state: TrainState | None = None
+    model: FlatModel,
+    samples: SampleSource,
+    trainers: Sequence[int],
+    state: TrainState | None = None,
+    *,
+    is_late: bool = False,
 ) -> Iterator[list[float]]:
-    """Take all steps of a model's job on its training split. After each step, the model holds the new parameters.
+    """Take all steps of a model's job on its training split. After each, the model holds the next one's weights.
 
     Shares are equal, so the result is reproducible.
 
@@ -29,6 +34,7 @@ def train(
         samples: The training split.
         trainers: For each of the job's steps, the number of equal machines that take part.
         state: A state from which to go on, and which is updated in place.
+        is_late: Whether each gradient is computed at the weights from before the last update.
 
     Yields:
         The seconds that each trainer has computed in the step.
@@ -56,6 +62,7 @@ def train(
         total = np.empty_like(sent[0])
         vectors.sum_into(total, sent, vectors.weights(counts, factors))
         sampler_state = state.sampler_state.after(shares, members, spec.global_batch)
+        before = state.parameters.copy() if is_late and step + 1 < len(trainers) else state.parameters
         state.apply(quantize(total, codec, rounding_key(step)), sampler_state)
-        model.load(state.parameters)
+        model.load(before)
         yield list(seconds.values())
