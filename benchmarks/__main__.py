@@ -116,6 +116,7 @@ BENCHMARKS = (
         "a dry run and a paid job on two layers of an 8B model",
         options=("--layers", "2"),
     ),
+    Benchmark("short_job", "a whole local job of four steps, against PEFT", datasets=(data.MATH_PROBLEMS,)),
     Benchmark("weight_bits", "the loss with frozen weights in 8 or 4 bits, and in NF4", datasets=(data.MATH_PROBLEMS,)),
     Benchmark("gateway", "how much faster simulated phones make a gateway"),
     Benchmark("gateway_job", "one real browser beside a gateway, in a paid job", reads=(data.SUPPORT_REQUESTS,)),

@@ -100,8 +100,9 @@ def measure(contender: Contender, options: argparse.Namespace, data: Path, scrat
         if options.plain_steps is None:
             costs["cpu_seconds"] = time.process_time() - started
     else:
-        length = ["--epochs", str(options.epochs)] if options.epochs else []
-        costs = train_with_hydra(["--data", data / "train", *FLAGS[contender], *length], export, len(train.paths))
+        chosen = {"epochs": options.epochs, "weight-bits": options.weight_bits}
+        flags = [f"--{name}={value}" for name, value in chosen.items() if value]
+        costs = train_with_hydra(["--data", data / "train", *FLAGS[contender], *flags], export, len(train.paths))
         recognize = recognizers.exported(export)
     for metric, value in costs.items():
         yield result.row(case, contender, metric, UNITS[metric], [value])
@@ -117,6 +118,7 @@ def main() -> None:
     parser.add_argument("archive", type=Path, metavar="ARCHIVE")
     parser.add_argument("--clips", type=int, metavar="N", help="train on the first N rows")
     parser.add_argument("--epochs", type=float, help="passes over the training clips")
+    parser.add_argument("--weight-bits", type=int, help="of the frozen weights")
     parser.add_argument("--contenders", nargs="+", type=Contender, default=list(Contender))
     parser.add_argument("--plain-steps", type=int, metavar="N", help="only time N steps of `plain`")
     parser.add_argument("--in-use", action="store_true", help="also try delays, a long recording and another runtime")

@@ -2,7 +2,8 @@
 
     python -m benchmarks.short_job [--model M] [--rows 40] [--steps 4] [--batch 4] [--dtype T] [--json OUT] CHATS
 
-CHATS is a JSONL file with "messages", of which the first `--rows` are used. `--steps 0` takes one pass over them.
+CHATS is a JSONL file with "messages", or with a question and then its answer. The first `--rows` are used, and
+`--steps 0` takes one pass over them.
 
 Each contender runs on one thread in a process of its own, and its imports count. `peft` takes the job's own batches.
 It scores the job's held-out chats before and after, lets both models answer three of them, and saves the adapters and
@@ -31,6 +32,12 @@ from hydra_node.models.recipe import CHAT_MODEL
 
 MODE = result.Mode.LOCAL
 ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "MKL_NUM_THREADS", "HYDRA_THREADS"), "1")
+
+
+def as_chat(line: bytes) -> str:
+    row = json.loads(line)
+    turns = zip(("user", "assistant"), row.values(), strict=False)
+    return json.dumps({"messages": row.get("messages") or [{"role": role, "content": text} for role, text in turns]})
 
 
 def chats_of_job(folder: Path, model: str, data: Path, options: TrainingOptions) -> dict[str, list]:
@@ -66,7 +73,7 @@ def main() -> None:
     length = {"steps": arguments.steps} if arguments.steps else {"epochs": 1}
     with workspace.locked(arguments.json) as folder, arguments.chats.open("rb") as lines:
         data = folder / "chats.jsonl"
-        data.write_bytes(b"".join(itertools.islice(lines, arguments.rows)))
+        data.write_text("\n".join(map(as_chat, itertools.islice(lines, arguments.rows))), "utf-8")
         if "hydra" in arguments.contenders:
             flags = {"model": arguments.model, "data": data, "out": folder / "hydra", "batch": arguments.batch} | length
             command = ["-m", "hydra_node", "job", "create", "--local", *(f"--{k}={v}" for k, v in flags.items())]

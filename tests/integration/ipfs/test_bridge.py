@@ -140,7 +140,7 @@ def test_a_hosts_home_keeps_its_data_also_while_it_names_no_network(kubo: Daemon
 def test_kubo_never_learns_a_campaigns_cid(kubo: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
     client, store = client_of(kubo)
     dataset = StoreClient(store).put_node({"rows": 1}, pin=False)
-    monkeypatch.setattr(data_sources, "_ask_network_or_archive", lambda _session, _number: str(dataset))
+    monkeypatch.setattr(data_sources, "_ask_network_or_bought", lambda _session, _number: str(dataset))
     assert data_sources.fetch(client.session, "campaign:1") == str(dataset)
     client.storage.fetch("campaign:1")
     assert store.is_pinned(dataset) and not kubo.asked

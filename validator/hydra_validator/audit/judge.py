@@ -127,8 +127,15 @@ class TrainingJudge(Judge):
         if not self._find(events.TrainerJoined):  # such a job could otherwise hold its model in memory for days
             resources.close()
         spec, terms = resources.spec, resources.terms
-        speeds = self._samples_per_s, self._cpu_samples_per_s
-        timing = AuditTiming(spec, terms, self._clock, self.job.duration, self.job.window, *speeds)
+        timing = AuditTiming(
+            spec,
+            terms,
+            self._clock,
+            self.job.duration,
+            self.job.window,
+            self._samples_per_s,
+            cpu_samples_per_s=self._cpu_samples_per_s,
+        )
         # Ed25519 signatures are deterministic, so the secret outlasts the process. It is never sent.
         secret = self.services.host.identity.sign(resources.protocol.encode(), domain="audit-sampling")
         self._member = CommitteeMember(resources, ReplaySampler(spec, terms, self._tickets_share(), secret), timing)

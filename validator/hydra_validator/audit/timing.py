@@ -4,7 +4,7 @@ They follow from the chain's timing and the member's speed.
 """
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 
 from hydra_node.allreduce.options import HOME_LINK_SPEED
@@ -40,7 +40,7 @@ class AuditTiming:
     duration: int
     window: int
     samples_per_s: float
-    cpu_samples_per_s: float = math.inf
+    cpu_samples_per_s: float = field(default=math.inf, kw_only=True)
 
     @cached_property
     def segment_steps(self) -> int:

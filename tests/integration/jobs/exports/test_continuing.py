@@ -50,7 +50,7 @@ def scores_by_name(model, task):
     return {name: model(**inputs).logits[..., index] for index, name in model.config.id2label.items()}
 
 
-@pytest.mark.parametrize("task", Task)
+@pytest.mark.parametrize("task", [each for each in Task if each is not Task.PREFERENCE])  # whose loss starts at log 2
 def test_a_second_job_starts_at_the_loss_and_the_scores_of_the_first(workshop, task):
     first = workshop.compile(first_draft(workshop, task, lora=2))
     trained = workshop.disturb(first)
