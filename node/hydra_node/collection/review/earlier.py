@@ -164,8 +164,8 @@ def _add_0_6(review: OldReview, database: sqlite3.Connection, submissions: Seque
         if row["is_reviewed"] or decisions:
             review.decided[submission] = Decided(upload=0, items=decisions, drop_all=row["drop_all"])
         if row["voted_at"]:
-            query = "SELECT item, listener, verdict FROM votes WHERE submission = ? AND verdict != 'skip' ORDER BY 1, 2"
-            votes = tuple(ClipVote(*each) for each in database.execute(query, (submission,)))
+            cast = "SELECT item, listener, verdict FROM votes WHERE submission = ? AND verdict != 'skip' ORDER BY 1, 2"
+            votes = tuple(ClipVote(*each) for each in database.execute(cast, (submission,)))
             review.voted.setdefault(submission, Voted(upload=0, votes=votes))
 
 
