@@ -14,6 +14,7 @@ from hydra_node.allreduce.tensor.vectors import SCALE_BLOCK, chunk_length
 
 LEVELS = {"int8": 127, "int4": 7}
 NORMAL = np.random.default_rng(1).standard_normal(100_000).astype("<f4")
+quantize(NORMAL[:1], CODECS["int8"], 0)  # compiles the loops, outside the deadline of an example
 
 
 @pytest.mark.parametrize("name", CODECS)
