@@ -42,6 +42,7 @@ from hydra_node.evaluation.results import (
 )
 from hydra_node.events import with_progress
 from hydra_node.models.draft import IGNORE_INDEX
+from hydra_node.models.huggingface.base_model import writes_examples
 from hydra_node.models.huggingface.chat_layout import words_of_user
 from hydra_node.models.huggingface.generation import Writer
 from hydra_node.models.huggingface.tasks.pair_packing import PairPart
@@ -198,7 +199,7 @@ def assess_pairs(
     if found is None:
         return None
     variance_factor = validation.design_effect * statistics.SELECTION_VARIANCE
-    lengths, examples = _write_answers(folders, samples)
+    lengths, examples = _write_answers(folders, samples) if all(map(writes_examples, folders)) else (None, [])
     cells = _group_cells(data, validation.rows) if data else {}
     report = replace(
         report_on_pairs(trained, start, variance_factor),

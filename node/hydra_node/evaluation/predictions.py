@@ -163,6 +163,7 @@ def _run_transformers(
     generations: int,
 ) -> list[Prediction]:
     from hydra_node.compute.pretrained import translate_library_errors  # importing transformers takes seconds
+    from hydra_node.models.huggingface.base_model import writes_examples
 
     if kind := recognizers.kind_of(recipe):
         transcribe = kind.load(folder)
@@ -170,7 +171,8 @@ def _run_transformers(
             return _score_speech(transcribe, clips_of(recipe, rows))
     with open_runner(folder, recipe) as runner:
         if recipe.task.generates:
-            return runner.score_texts(([*runner.encode(row)] for row in rows), generations)
+            encoded_rows = ([*runner.encode(row)] for row in rows)
+            return runner.score_texts(encoded_rows, generations if writes_examples(folder) else 0)
         name = labels[0].name
         # A row's own class may be one that the model lacks.
         encoded = ((label_of(labels[0], row[name]), next(runner.encode(row | {name: 0}), None)) for row in rows)

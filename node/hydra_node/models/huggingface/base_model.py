@@ -45,6 +45,7 @@ MAX_WIDENED_BYTES = 1 << 29
 """The largest checkpoint that is converted to float32 on loading. A larger one stays in 16 bits, mapped from disk."""
 MAX_RESIDENT_BYTES = 1 << 31
 """The largest checkpoint of a language model that stays in memory once it has been read; see `mapped_weights`."""
+_MAX_WRITING_BYTES = 1 << 31
 _LARGE_MODEL = 10**9  # parameters, beyond which nearly all models are published in 16 bits
 _HALF_TYPES = {"BF16": torch.bfloat16, "F16": torch.float16}
 
@@ -110,6 +111,11 @@ def has_weights(folder: Path) -> bool:
 def checkpoint_bytes(folder: Path) -> int:
     """Return the size of the safetensors files in a model's folder."""
     return sum(path.stat().st_size for path in folder.glob(_HUB_WEIGHTS))
+
+
+def writes_examples(folder: Path) -> bool:
+    """Return whether a language model is small enough to write examples unasked. An 8B model takes a CPU an hour."""
+    return checkpoint_bytes(folder) <= _MAX_WRITING_BYTES
 
 
 def published_dtype(folder: Path, model: Any) -> torch.dtype:
