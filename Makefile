@@ -59,7 +59,7 @@ ARM := build/arm/.installed
 OTHERS := .venv-others/.installed
 
 .PHONY: help demo test install lint verify parts test-installed test-attacks test-phones rehearsal chaos generate docs bench \
-	test-windows test-arm release clean data _unit _integration $(LINT:%=_%) _contracts _smoke _forge
+	test-windows test-arm release clean data _unit _integration $(LINT:%=_%) _contracts _smoke _forge _installed
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -163,6 +163,10 @@ _smoke: install
 # Forge has no timeouts, so it can use the time in which the demo waits.
 _forge: install
 	nice -n 19 env $(PYTEST) --junitxml=build/junit/$@.xml $(DURATIONS) -m smoke tests/toolchain
+
+# `make verify` also installs a wheel, and compares the newest libraries with the locked ones.
+_installed: install
+	@$(MAKE) test-installed ARGS="-k 'not wheel and not locked'"
 
 _verify-gate:
 	@$(PY) -m scripts.gate $(GATE_PARTS) integration
