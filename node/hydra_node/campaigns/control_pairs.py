@@ -17,7 +17,8 @@ _LOPSIDED_SHARE = 0.8  # of the pairs, in which the same model has the longer an
 def control_pairs(pairs: Sequence[PairToJudge]) -> list[PairToJudge]:
     """Return a control pair for every second one of `pairs`, or none unless the lengths give the models away."""
     named = [(each, each.models) for each in pairs if each.models and each.models[0] != each.models[1]]
-    longer = Counter(models[len(each.answers[1]) > len(each.answers[0])] for each, models in named)
+    excess = ((len(each.answers[1]) - len(each.answers[0]), models) for each, models in named)
+    longer = Counter(models[letters > 0] for letters, models in excess if letters)
     if max(longer.values(), default=0) < max(2, _LOPSIDED_SHARE * len(pairs)):
         return []
     controls = []

@@ -151,3 +151,7 @@ def test_revealing_another_judges_file_as_ones_own_earns_nothing():
     view = RowView(judgments.judging_columns("text", 99, 99, {}, is_sealed=True))
     ada, bola = (items.encode(view.columns, PAIRS[0] | {"choice": "a", "own_answer": "", "salt": at}) for at in (1, 2))
     assert score(view, ("ada", (ada,)), ("eve", (ada,)), ("bola", (bola,))) == [("",), ("exact-duplicate",), ("",)]
+
+
+def test_answers_of_equal_length_need_no_control_pairs():
+    assert not control_pairs([PairToJudge(f"{n}?", (f"yes {n}", f"not {n}"), ("new", "old")) for n in range(10)])
