@@ -165,7 +165,8 @@ class BatchPlanner:
         samples = np.where(usable, reported[:, 0], 0.0).astype(np.int64)
         flagged = self._check.check(np.where(usable, compute, 0.0), overhead, wait)
         self._policy.costs.forget(flagged)  # their estimates rest on false reports
-        compute = _clamp_speed(samples, np.minimum(compute * self._check.factor, MAX_SECONDS))
+        proven = np.where((planned > 0) & (observed > 0), observed / np.maximum(planned, 1), np.nan)
+        compute = _clamp_speed(samples, np.minimum(compute * self._check.factor, MAX_SECONDS), proven)
         # Where communication dominates, a false claim of a fast link would take all samples and barely delay the step.
         head_start = MAX_HEAD_START * np.nan_to_num(median(compute))
         overhead = _clamp_delay(overhead, self._policy.costs.overheads, head_start)
@@ -184,8 +185,11 @@ def _clamp_delay(seconds: FloatArray, history: History, head_start: float) -> Fl
     return clamped
 
 
-def _clamp_speed(samples: IntArray, compute: FloatArray) -> FloatArray:
-    """Clamp compute times so that no worker is more than `MAX_SPEEDUP` times as fast as the median."""
+def _clamp_speed(samples: IntArray, compute: FloatArray, proven: FloatArray) -> FloatArray:
+    """Clamp compute times so that no worker is more than `MAX_SPEEDUP` times as fast as the median.
+
+    A GPU among laptops is faster still, as far as the seconds per sample that the leader has `proven` show that.
+    """
     per_sample = np.where(samples > 0, compute, np.nan) / np.maximum(samples, 1)
-    clamped: FloatArray = np.maximum(compute, samples * (lower_median(per_sample) / MAX_SPEEDUP))
+    clamped: FloatArray = np.maximum(compute, samples * np.fmin(lower_median(per_sample) / MAX_SPEEDUP, proven))
     return clamped

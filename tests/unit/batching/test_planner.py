@@ -1,5 +1,7 @@
 """The planner adapts within a few steps and tolerates arbitrary telemetry."""
 
+import math
+
 import msgspec
 import numpy as np
 import pytest
@@ -157,3 +159,18 @@ def test_an_overstated_sample_count_gains_nothing(name: str) -> None:
         assert sizes["c"] <= 105
         reports = {member: Telemetry(size, size / 100) for member, size in sizes.items()}
         reports["c"] = Telemetry(10 * sizes["c"], sizes["c"] / 100)
+
+
+@pytest.mark.parametrize("policy", ["waterfill", "rl"])
+@pytest.mark.parametrize(("is_proven", "shares"), [(True, range(4050, 4097)), (False, range(3200, 3950))])
+def test_two_gpus_among_laptops_get_the_share_of_the_speed_that_the_leader_has_seen(policy, is_proven, shares):
+    costs = {"gpu": 0.001, "other gpu": 0.001} | {f"laptop {n}": 1.0 for n in range(12)}
+    planner, reports = BatchPlanner(policy), {}
+    for _ in range(12):
+        sizes = planner.plan(GlobalBatch(4096), list(costs), reports)
+        seconds = {name: size * costs[name] for name, size in sizes.items()}
+        reports = {
+            name: Telemetry(sizes[name], own, math.nan, observed_seconds=own * is_proven)
+            for name, own in seconds.items()
+        }
+    assert sizes["gpu"] + sizes["other gpu"] in shares
