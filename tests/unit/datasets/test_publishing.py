@@ -12,7 +12,7 @@ import pytest
 import yaml
 from msgspec.structs import replace
 
-from hydra_node.datasets import audio, campaign_manifest, combining, exporting, items, sharded
+from hydra_node.datasets import audio, campaign_manifest, combining, exporting, importing, items, sharded
 from hydra_node.datasets.campaign_manifest import CheckResult, Correction, Manifest, ManifestEntry, RowCheck
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import InvalidDataError
@@ -224,3 +224,13 @@ def test_recordings_that_outgrow_the_cache_are_fetched_only_twice(tmp_path: Path
         exporting.export_folder(data, tmp_path / "out")
     assert cat.call_count == 2 * len(data)
     assert "| all | 40 | 0.060 |" in (tmp_path / "out" / "README.md").read_text("utf-8")
+
+
+@pytest.mark.parametrize("part", ["", "train", "train/metadata.csv", "train.parquet"])
+def test_a_dataset_from_a_download_keeps_the_license_and_the_consent(tmp_path: Path, part: str) -> None:
+    store = Memory()
+    data = collect(store, columns_of(tmp_path / "clips", "dialect"), [1])
+    exporting.export_folder(data, tmp_path / "download")
+    again = importing.create(store, str(tmp_path / "download" / part), ReadOptions(), license_name="none", report=print)
+    [terms] = sharded.open_dataset(store, again).lineage.terms
+    assert terms.consent and (terms,) == data.lineage.terms

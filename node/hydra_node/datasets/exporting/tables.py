@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from hydra_node.datasets import audio, dates
+from hydra_node.datasets import audio, dates, embedded_terms
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.exporting.provenance import provenance_columns
 from hydra_node.datasets.sharded import DatasetReader
@@ -60,7 +60,8 @@ def write_and_yield_rows(
     declared |= {column.name: {"_type": "Image"} for column in own if column.kind == "image"}
     recorded = [column.name for column in own if column.kind == "audio"]
     declared |= {name: {"_type": "Audio", "sampling_rate": audio.SAMPLE_RATE} for name in recorded}
-    metadata = {"huggingface": json.dumps({"info": {"features": declared}})}
+    metadata = {b"huggingface": json.dumps({"info": {"features": declared}}).encode()}
+    metadata |= embedded_terms.as_metadata(data.lineage.terms)
     types = {column.name: _export_type(data, column) for column in columns}
     schema = pa.schema(types | {name: cells.type for name, cells in added.items()}, metadata)
     size = min(10_000, 1 + _BATCH_BYTES * len(data) // (1 + data.nbytes))

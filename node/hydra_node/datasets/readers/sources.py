@@ -10,9 +10,10 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
-from hydra_node.datasets import audio, images
+from hydra_node.datasets import audio, embedded_terms, images
 from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError, no_effect_error
+from hydra_node.datasets.lineage import DataTerms
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, hub
 from hydra_node.datasets.readers import media as media_files
 from hydra_node.datasets.readers.batches import rows as batches
@@ -110,6 +111,18 @@ class Source:
         if self._options.sheet and suffixes.isdisjoint(excel.SUFFIXES):
             return no_effect_error("--sheet", "Excel files")
         return None
+
+    def stated_terms(self) -> tuple[DataTerms, ...]:
+        """Return the licenses and consent statements of the files that were downloaded from a campaign."""
+        terms = []
+        for path, file in self._files.items():
+            # A download has each split's recordings in a folder, and the same rows in a Parquet file beside that.
+            beside = Path(f"{file.path.absolute().parent}.parquet")
+            table = beside if path.name == "metadata.csv" and beside.is_file() else file.path
+            if table is beside or format_of(path) == ".parquet":
+                with explain_read_errors(str(table)):
+                    terms += embedded_terms.read(table)
+        return tuple(dict.fromkeys(terms))
 
     def __iter__(self) -> Batches:
         rows = self._rows()

@@ -96,6 +96,7 @@ def open_table(
             table = Table(opened, options, publishes=publishes, pseudonyms=pseudonyms, to_judge=to_judge)
             try:
                 table.scan()
+                table.lineage = Lineage(opened.stated_terms())
                 yield table
             except InvalidDataError as error:
                 error.columns = error.columns or tuple(table.profiles)
@@ -111,7 +112,7 @@ class Table:
         name: The path, as the user gave it.
         count: The number of rows that have not been left out.
         profiles: The statistics of each column that the user has not dropped.
-        lineage: Who gave the rows, if the source is a stored dataset.
+        lineage: Who gave the rows, if the source is a stored dataset, and on what terms, also if it is a download.
     """
 
     def __init__(
