@@ -503,6 +503,8 @@ def confirm(session: Session, planned: PlannedCampaign) -> None:
     )
     if session.host_key is not None:
         session.note("everybody who has joined the host's page can contribute, each up to a tenth or two equal shares")
+        if terms.invited_only:
+            session.note("to submit from the command line, a member needs: hydra-node campaign invite")
     elif terms.invited_only:
         alternative = "" if policy.view.has_judgments else "; --open admits anybody"
         session.note(f"only invited people can contribute (see: hydra-node campaign invite){alternative}")

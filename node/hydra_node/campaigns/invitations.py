@@ -9,6 +9,7 @@ from dataclasses import replace
 from hydra_node.campaigns.invitation_links import invitation_key, new_invitation_link
 from hydra_node.chain.bindings.events import Invited
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.wallet.keystore import WalletNotFoundError
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.budget_queue import expire_overdue, free_items, wanted_items
 from hydra_node.protocol.campaigns.documents import campaign_terms, download_policy, policy_source
@@ -16,6 +17,7 @@ from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invita
 from hydra_node.session.session import Session
 from hydra_node.storage.datasets import run_with_peers
 
+_PAIRS_PER_JUDGE = 20  # fewer could not show that a judge takes care, and would earn little
 _KEYS_PER_TRANSACTION = 100
 USUAL_GROUP = 30
 """The number of contributors that a campaign is assumed to have, which is about the size of a school class.
@@ -54,10 +56,14 @@ def _equal_share(client: ChainClient, campaign: int, people: int) -> int:
     return max(1, free_items(client.history, campaign) // shares)
 
 
-def _answerable(session: Session, campaign: int, share: int) -> int:
-    """Lower a `share` of the items to the number of prompts, since a person is paid for one answer to each."""
+def _answerable(session: Session, campaign: int, share: int, *, for_judges: int = 0) -> int:
+    """Lower a `share` of the items to the number of prompts, since a person is paid for one answer to each.
+
+    If the campaign collects judgments, the share is at least `for_judges`.
+    """
     source = policy_source(session.signer.history, campaign)
     policy = run_with_peers(session, lambda ipfs: download_policy(ipfs, *source), session.signer)
+    share = max(share, for_judges) if policy.view.has_judgments else share
     return min(share, policy.prompts.count) if policy.prompts else share
 
 
@@ -93,7 +99,14 @@ def invite_one(
     client = session.signer
     if max_items is None:
         client.history.refresh()
-        max_items = _answerable(session, campaign, max(1, wanted_items(client.history, campaign) // USUAL_GROUP))
+        wanted = wanted_items(client.history, campaign)
+        for_judges = min(_PAIRS_PER_JUDGE, free_items(client.history, campaign))
+        max_items = _answerable(session, campaign, max(1, wanted // USUAL_GROUP), for_judges=for_judges)
     if address is None:
         return invite_group(session, campaign, 1, max_items, gateway)[0]
-    return invite(client, campaign, [session.address_of(address)], max_items)[0]
+    try:
+        invited = session.address_of(address)
+    except WalletNotFoundError as error:
+        remedy = "pass the address that `hydra-node balance` shows on the contributor's computer"
+        raise WalletNotFoundError(f"this computer has no wallet {address!r}", remedy=remedy) from error
+    return invite(client, campaign, [invited], max_items)[0]

@@ -1,5 +1,6 @@
 """The metrics of Hydra's tasks, and the plain data in which scores and comparisons are reported."""
 
+import math
 from collections.abc import Sequence
 from enum import StrEnum, auto
 from typing import NamedTuple
@@ -155,4 +156,8 @@ class Change(msgspec.Struct, frozen=True):
             text += f" {metric}" if metric in (Metric.BITS_PER_BYTE, Metric.CHRF) else f" in {metric}"
         if self.margin is None:
             return text
+        scale = 100 if metric is Metric.CHRF else 1 if metric.counts_correct else math.inf
+        # Such a margin says nothing, or contradicts the verdict, which a handful of rows cannot justify.
+        if self.margin > scale or (self.verdict is Verdict.WITHIN_CHANCE and self.margin < abs(self.difference)):
+            return f"{text}, on too few rows to tell"
         return f"{text}, give or take {metric.format_difference(self.margin).removeprefix('+')}"

@@ -54,6 +54,7 @@ from hydra_node.runner.sandbox import CacheGrant, JobSandbox, RunawayJobError
 from hydra_node.session.recovery import Recovery, is_disk_full, transient_cause
 from hydra_node.system import filesystem
 from hydra_node.system.allocator import release_freed_memory
+from hydra_node.system.terminal import format_number
 from hydra_node.trainer.monitor import CHAIN_OUTAGES, RETRY_SECONDS, TICK_SECONDS
 from hydra_node.trainer.options import TrainerOptions
 from hydra_node.trainer.seat_search import FULL_JOB_PATIENCE, SeatSearch
@@ -378,7 +379,7 @@ class JobFinder:
         release_freed_memory()
         if is_new:
             await self._require_worthwhile(job, speed)
-        text = f"job {job_id}: reproduced the sponsor's first gradient; {speed:,.1f} samples/s"
+        text = f"job {job_id}: reproduced the sponsor's first gradient; {format_number(speed)} samples/s"
         self.report(Notice(text, Topic.BENCHMARK))
         if self.options.remote:
             await self.options.remote.prepare(sandbox)

@@ -23,6 +23,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.storage.withdrawals import apply_withdrawals
+from tests.support.ipfs.datasets import create
 from tests.support.judging import posted, right_choice
 
 PAIRS = posted(40)
@@ -143,3 +144,10 @@ def test_a_models_share_counts_prompts_and_not_votes(tmp_path):
     new, old = review_of(collection).model_shares()
     assert (new.model, new.share, new.prompts, old.share) == ("new", 0.75, 40, 0.25)
     assert (new.low, new.high) == pytest.approx((0.598, 0.858), abs=1e-3)  # Wilson's interval for 30 of 40
+
+
+def test_a_download_for_excel_is_read_back_as_the_same_pairs(tmp_path):
+    data, _, _ = dataset_of(collect(tmp_path, [judge(), judge()]), tmp_path)
+    exporting.export_csv(data, tmp_path / "pairs.csv")
+    assert "0 and 0?,It is" in (tmp_path / "pairs.csv").read_text(encoding="utf-8")
+    assert chosen(create(tmp_path / "pairs.csv")[0]) == chosen(data)

@@ -241,3 +241,10 @@ def test_verdicts_that_may_count_from_zero_are_refused(tmp_path):
     rows = [{"prompt": f"{Q} {n}", "response_1": GOOD, "response_2": BAD, "label": n % 2} for n in range(4)]
     with pytest.raises(InvalidDataError, match="0 may mean a tie or the first answer"):
         read(tmp_path, rows)
+
+
+def test_two_answers_of_any_name_are_ranked_by_the_named_verdict(tmp_path):
+    rows = [{"Frage": Q, "Antwort 1": BAD, "Antwort 2": GOOD, "Besser": verdict} for verdict in (2, 0, 1)]
+    with open_table(save(tmp_path, rows), ReadOptions(prompt="Frage", label="Besser"), print) as table:
+        found = [row["chosen"] for _, row in table.rows(table.infer_columns(keep_unused=False))]
+    assert found == [[assistant(GOOD)], [assistant(BAD)]]

@@ -9,7 +9,7 @@ import sacrebleu
 
 from hydra_node.evaluation import statistics
 from hydra_node.evaluation.answer_metrics import choose_metric, final_number, score_answer
-from hydra_node.evaluation.metrics import Metric, Verdict
+from hydra_node.evaluation.metrics import Change, Metric, Verdict
 
 WORDS = ["the", "boat", "sails", "tomorrow", "kapal", "berlayar", "\u1eb9ja", "\u8239", "a", "!"]
 
@@ -93,3 +93,8 @@ def test_exact_match_ignores_only_case_and_outer_marks(answer, reference, is_rig
 def test_the_references_decide_the_metric(references, metric):
     assert choose_metric(references, is_translation=False) is metric
     assert choose_metric(references, is_translation=True) is Metric.CHRF
+
+
+@pytest.mark.parametrize(("margin", "ending"), [(8, "too few rows to tell"), (174, "to tell"), (30, "or take 30.0")])
+def test_a_margin_that_contradicts_the_verdict_or_exceeds_the_scale_is_not_shown(margin, ending):
+    assert Change(None, 14.4, margin, 0.25, Verdict.WITHIN_CHANCE).format(Metric.CHRF).endswith(ending)

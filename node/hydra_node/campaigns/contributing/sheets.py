@@ -126,7 +126,7 @@ def read_sheet(table: Table, prompts: Prompts, salt: float) -> list[items.Item]:
     if not found:
         raise InvalidDataError(f"{table.name} has no judgment", remedy=f"write a, b or tie into its column {CHOICE}")
     if len(found) < table.count:
-        table.report(f"left out {pluralize(table.count - len(found), 'row')} that have no choice, or are repeated")
+        table.report(f"left out {pluralize(table.count - len(found), 'row')} without a choice, or with a repeated one")
     return list(found.values())
 
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from hydra_node.collection.review.submissions import Review
     from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 
-_SHOWN_PROMPTS, _SHOWN_CHARACTERS = 20, 100
+_SHOWN_PAIRS, _SHOWN_CHARACTERS = 20, 100
 
 
 def create(
@@ -167,15 +167,21 @@ def _show_judgments(output: Output, opened: Review) -> None:
         text = f"{escape_invisible(each.model)} has {each.share:.0%} of the wins ({interval})"
         output.event("model_share", text, **each._asdict())
     contested = opened.disagreements()
-    by_prompt: dict[str, set[str]] = {}
-    for pair in (each for each in contested if each.opposed_groups):
-        by_prompt.setdefault(prompt_text(pair.prompt), set()).update(pair.opposed_groups)
     if contested:
-        counts = f"{len(contested):,} of {len(opened.pairs()):,} pairs, and groups on {len(by_prompt):,} prompts"
+        prompts = {prompt_text(each.prompt) for each in contested if each.opposed_groups}
+        counts = f"{len(contested):,} of {len(opened.pairs()):,} pairs, and groups on {len(prompts):,} prompts"
         output.note(f"people disagree on {counts}")
-    for prompt, groups in list(by_prompt.items())[: None if output.as_json else _SHOWN_PROMPTS]:
-        text = f"groups differ ({'; '.join(sorted(groups))}): {' '.join(prompt.split())[:_SHOWN_CHARACTERS]}"
-        output.event("disagreement", escape_invisible(text), prompt=prompt, groups=sorted(groups))
+    for pair in contested[: None if output.as_json else _SHOWN_PAIRS]:
+        prompt, votes = prompt_text(pair.prompt), {"all": pair.votes, **pair.votes_by_group()}
+        texts = {"groups differ" if pair.opposed_groups else "people differ": prompt}
+        texts |= dict(zip(("  a", "  b"), pair.answers, strict=True))
+        lines = [f"{name}: {' '.join(text.split())[:_SHOWN_CHARACTERS]}" for name, text in texts.items()]
+        for group, counted in votes.items():
+            lines.append(
+                f"  {group}: {', '.join(f'{count} for {choice}' for choice, count in sorted(counted.items()))}"
+            )
+        details = {"prompt": prompt, "answers": pair.answers, "groups": pair.opposed_groups}
+        output.event("disagreement", "\n".join(map(escape_invisible, lines)), **details, votes=votes)
 
 
 def appeal(number: NumberArgument, client: Client) -> None:

@@ -12,6 +12,7 @@ turns a transcript such as "NA" into a gap, and fails if a column is empty in on
 """
 
 import csv
+import json
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -19,7 +20,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from hydra_node.datasets import audio
+from hydra_node.datasets import audio, preferences
 from hydra_node.datasets.audio.pseudonyms import Pseudonyms
 from hydra_node.datasets.campaign_manifest import CheckResult
 from hydra_node.datasets.columns import Column, Row
@@ -60,8 +61,12 @@ def export_folder(data: DatasetReader, folder: Path, pseudonyms: Pseudonyms | No
 
 
 def export_csv(data: DatasetReader, path: Path) -> None:
-    """Write a dataset of texts, numbers and categories as one CSV file for Excel. Any other raises InvalidDataError."""
-    if not all(column.kind in ("text", "number", "category") for column in data.columns):
+    """Write a dataset of texts, numbers and categories as one CSV file for Excel. Any other raises InvalidDataError.
+
+    In preference pairs, a single message counts as its text, and a dialogue is written as JSON.
+    """
+    kinds = {"text", "number", "category", *["messages"] * preferences.has_pairs(data.columns)}
+    if not all(column.kind in kinds for column in data.columns):
         raise InvalidDataError("only texts and tables fit into a CSV file", remedy="name a folder instead")
     with path.open("w", encoding="utf-8-sig", newline="") as file:  # without the mark, Excel guesses the encoding
         writer = csv.writer(file)
@@ -117,6 +122,12 @@ def _write_recordings(
 
 
 def _format_cell(column: Column, cell: object, *, is_prompt: bool) -> object:
+    if column.kind == "messages":
+        match cell:
+            case [{"role": "user" | "assistant", "content": text, **others}] if not others:
+                return _defused(text)
+            case list():
+                return json.dumps(cell, ensure_ascii=False)
     if column.kind == "number":
         return name_of(column, cell)  # its minus sign starts no formula
     shown = name_of(column, cell) if column.kind == "category" else cell

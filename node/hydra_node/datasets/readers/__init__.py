@@ -98,7 +98,10 @@ class ReadOptions(Options):
         if self.chosen and (
             self.label or self.label_kind or self.text or self.image or self.completion or self.messages
         ):
-            raise InvalidOptionError("of the options that name columns, --chosen and --rejected allow only --prompt")
+            raise InvalidOptionError(
+                "of the options that name columns, --chosen and --rejected allow only --prompt",
+                remedy="if a column says which of two answers has won, pass only --prompt and --label",
+            )
         languages = [each.strip() for each in self.translate.split(",")]
         are_two = len(languages) == len(set(languages)) == 2 and all(map(LANGUAGE_NAME.fullmatch, languages))
         if self.translate not in ("", "none") and not are_two:

@@ -57,6 +57,10 @@ _OTHER_TASKS = {
     "extractive question answering": ({"context", "question", "answers"},),
 }
 _NAME_COLUMNS = "to train one of these on a table, name its columns with --text, --label, --prompt or --completion"
+_FOR_TEXTS = (
+    "; or --prompt and --completion for questions and answers, --translate for parallel sentences, "
+    "or --prompt and --label for two answers with a verdict"
+)
 _NO_TRANSLATION = (*chain(*LABELS, *_COMPLETIONS), *_PROMPTS, *_TEXTS)
 WHOLE_COLUMNS = frozenset(chain(_PROMPTS, _SYSTEM_PROMPTS, _HISTORIES, _TOOLS, *_COMPLETIONS))
 """The names of the columns of prompts, tools and completions, whose nested objects are not flattened into columns."""
@@ -139,7 +143,11 @@ def _without_audio(
         if roles:
             return _conversation_context(profiles, roles) | roles
     if options.prompt or options.completion or options.messages:
-        raise InvalidDataError("--prompt, --completion and --messages cannot be combined with other column options")
+        remedy = "if the label says which of two answers has won, name those answer_a and answer_b"
+        raise InvalidDataError(
+            "--prompt, --completion and --messages cannot be combined with other column options",
+            remedy=remedy if options.prompt and options.label else "",
+        )
     label = find_label(profiles, options)
     if label:
         labels.refuse_several_columns(label, profiles)
@@ -149,7 +157,9 @@ def _without_audio(
     roles = _given(profiles, options.image, "image", "input") or _given(profiles, options.text, "text", "input")
     roles = roles or _inputs(rest, declared, has_label=bool(label))
     if not label and [kind for kind, _ in roles.values()] != ["text"]:
-        raise _unclear("the label", profiles, "--label with its name, or sort images into class folders")
+        has_two_texts = sum(each.kind == "text" for each in profiles.values()) >= 2
+        other = _FOR_TEXTS if has_two_texts else ", or sort images into class folders"
+        raise _unclear("the label", profiles, f"--label with its name{other}")
     if not roles or label in roles:
         raise _unclear("the input", profiles, "--text or --image")
     if not label:

@@ -91,7 +91,9 @@ def find_layout(columns: Iterable[str], options: ReadOptions) -> Layout | None:
 
 @lru_cache(64)
 def _find_layout(columns: tuple[str, ...], prompt: str, chosen: str, rejected: str, label: str) -> Layout | None:
-    found = Layout((chosen, rejected)) if chosen else _ranked_answers(columns) or _unranked_answers(columns)
+    found = Layout((chosen, rejected)) if chosen else _ranked_answers(columns) or _unranked_answers(columns, _ANSWER)
+    if found is None and prompt and label:  # no other task has both, so the answers may have any name
+        found = _unranked_answers(columns, ".+")
     if found is None or (label and not found.sides):
         return None
     others = [name for name in columns if name not in found.answers]
@@ -124,14 +126,16 @@ def _ranked_answers(columns: Sequence[str]) -> Layout | None:
     return None
 
 
-def _unranked_answers(columns: Sequence[str]) -> Layout | None:
+def _unranked_answers(columns: Sequence[str], pattern: str) -> Layout | None:
+    """Return the two columns whose names match a `pattern` but for their side. Several of any name are ambiguous."""
     spelled = {normalize(name).replace("_", "") for name in columns}
+    found = []
     for first, second, third in _SIDES:
         for stem, one, other in _twins(columns, (first, second)):
             has_more = any(stem.replace("_", "") + each in spelled for each in (third, "0") if each != first)
-            if re.fullmatch(_ANSWER, stem) and not has_more:
-                return Layout((one, other), (first, second))
-    return None
+            if re.fullmatch(pattern, stem) and not has_more:
+                found.append(Layout((one, other), (first, second)))
+    return found[0] if len(found) == 1 or (found and pattern == _ANSWER) else None
 
 
 def _twins(columns: Sequence[str], sides: Sequence[str]) -> Iterable[tuple[str, str, str]]:
