@@ -53,7 +53,7 @@ from hydra_node.models.draft import Draft
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.tasks.preference import DEFAULT_BETA
 from hydra_node.models.options import TrainingOptions
-from hydra_node.models.recipe import CHAT_MODEL
+from hydra_node.models.recipe import CHAT_MODEL, ranks_pairs
 
 MODE = result.Mode.LOCAL
 TRL_VERSION = "1.21.1"
@@ -86,6 +86,7 @@ def hand_over(ipfs: Blocks, folder: Path, model: Path, data: sharded.DatasetRead
     optimizer = spec.optimizer
     config = {"learning_rate": optimizer.lr, "warmup_steps": optimizer.warmup, "weight_decay": optimizer.weight_decay}
     config |= {"beta": DEFAULT_BETA, "max_grad_norm": spec.max_grad_norm}
+    assert ranks_pairs(drafted.recipe)
     job = {"model": str(model), "rank": drafted.recipe.lora, "batch": spec.global_batch, "order": order.tolist()}
     (folder / "job.json").write_text(json.dumps(job | {"config": config}), encoding="utf-8")
     adapters = {name: each.detach().numpy() for name, each in drafted.module.named_parameters() if each.requires_grad}
@@ -109,8 +110,8 @@ def gradient_distance(ipfs: Blocks, folder: Path, model: Path, data: sharded.Dat
 def run_hydra(folder: Path, model: Path, options: TrainingOptions) -> dict[str, float]:
     """Run `job create --local` on the pairs in `folder`, and return what that has cost."""
     (folder / "job.toml").write_text("validation-split = 0\n", encoding="utf-8")
-    flags = {"model": model, "data": folder / "pairs.parquet", "out": folder / "hydra", "file": folder / "job.toml"}
-    flags |= {"epochs": options.epochs, "batch": options.batch}
+    paths = {"model": model, "data": folder / "pairs.parquet", "out": folder / "hydra", "file": folder / "job.toml"}
+    flags = paths | {"epochs": options.epochs, "batch": options.batch}
     command = ["-m", "hydra_node", "job", "create", "--local", *(f"--{name}={value}" for name, value in flags.items())]
     return process_cost.of_python(command, ONE_THREAD | {"HYDRA_HOME": str(folder / "home"), "HYDRA_DEVICE": "cpu"})
 
@@ -137,6 +138,7 @@ def measure(folder: Path, arguments: argparse.Namespace) -> tuple[dict[str, dict
     job = folder / "job"
     options = TrainingOptions(epochs=arguments.epochs, batch=arguments.batch, validation_split=0, min_trainers=1)
     recipe = hand_over(ipfs, job, model, store(training), options).recipe
+    assert ranks_pairs(recipe)
     figures = {"hydra": run_hydra(job, model, options), "trl": run_trl(job, *["--tuned"] * arguments.tuned)}
 
     start = pairs.score_rows(model, recipe, held_out)
@@ -147,7 +149,7 @@ def measure(folder: Path, arguments: argparse.Namespace) -> tuple[dict[str, dict
     for name, each in ranked.items():
         figures[name]["accuracy"] = statistics.estimate(Metric.ACCURACY, each).value
     change = statistics.compare(Metric.ACCURACY, ranked["hydra"], ranked["trl"])
-    margins = [[pair.chosen - pair.rejected for pair in each] for each in (start, *scores.values())]
+    margins = [[pair.chosen - pair.rejected for pair in each if pair] for each in (start, *scores.values())]
     ratio = figures["hydra"]["cpu_seconds"] / figures["trl"]["cpu_seconds"]
     figures["hydra"] |= {
         "cpu_ratio": ratio,

@@ -102,7 +102,8 @@ async def measure(spec: EngineSpec, shapes: dict[str, tuple[int, int]], folder: 
     async with contextlib.AsyncExitStack() as stack:
         nodes: list[PeerNode] = []
         for _ in range(members):
-            starting = PeerNode.start(Identity.generate(), "127.0.0.1", bootstrap=[each.address for each in nodes])
+            known = [each.address for each in nodes if each.address]
+            starting = PeerNode.start(Identity.generate(), "127.0.0.1", bootstrap=known)
             nodes.append(await stack.enter_async_context(starting))
         roster = Roster(tuple(sorted(node.peer_id for node in nodes)))
         await asyncio.gather(*(train(number, node, roster) for number, node in enumerate(nodes)))

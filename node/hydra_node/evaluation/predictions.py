@@ -163,7 +163,6 @@ def _run_transformers(
     generations: int,
 ) -> list[Prediction]:
     from hydra_node.compute.pretrained import translate_library_errors  # importing transformers takes seconds
-    from hydra_node.models.huggingface.base_model import writes_examples
 
     if kind := recognizers.kind_of(recipe):
         transcribe = kind.load(folder)
@@ -171,8 +170,7 @@ def _run_transformers(
             return _score_speech(transcribe, clips_of(recipe, rows))
     with open_runner(folder, recipe) as runner:
         if recipe.task.generates:
-            encoded_rows = ([*runner.encode(row)] for row in rows)
-            return runner.score_texts(encoded_rows, generations if writes_examples(folder) else 0)
+            return runner.score_texts(([*runner.encode(row)] for row in rows), generations)
         name = labels[0].name
         # A row's own class may be one that the model lacks.
         encoded = ((label_of(labels[0], row[name]), next(runner.encode(row | {name: 0}), None)) for row in rows)
@@ -265,7 +263,10 @@ class ModelRunner:
         return dict(zip(samples, answers, strict=True))
 
     def score_texts(self, rows: Iterable[Sequence[_Batch]], generations: int) -> list[Prediction]:
-        """Score a language model on the samples of each row. It also writes a text for the first `generations` rows."""
+        """Score a language model on the samples of each row. A small one also writes the first `generations` texts."""
+        from hydra_node.models.huggingface.base_model import writes_examples
+
+        generations = generations if writes_examples(self.preprocessor.folder) else 0
         return [self._score_text(batches, generates=index < generations) for index, batches in enumerate(rows)]
 
     def _score_text(self, batches: Sequence[_Batch], *, generates: bool) -> Prediction:

@@ -8,6 +8,7 @@ import json
 from collections import Counter
 from unittest.mock import Mock
 
+import numpy as np
 import psutil
 import pytest
 import safetensors.torch
@@ -25,6 +26,7 @@ from hydra_node.compute.inputs import open_program
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
+from hydra_node.evaluation import predictions
 from hydra_node.models import gradient_check, saving
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface import base_model, mapped_weights
@@ -206,3 +208,13 @@ async def test_a_billion_parameters_are_trained_audited_and_paid_within_the_test
     assert max(peaks[name] for name in ("trainer-a", "trainer-b", "validator")) < ceiling
     assert peaks[SPONSOR] < ceilings["max_memory_bytes"]
     assert (tmp_path / "trained" / "config.json").exists()
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+def test_only_a_small_model_writes_examples(ipfs, tmp_path, monkeypatch, is_large):
+    _, program, _ = prepare(ipfs, save_model("llama", tmp_path / "model"), write_sums(tmp_path / "sums.jsonl", 1))
+    saving.save_model(program, program.read_parameters(), tmp_path, is_own=True)
+    monkeypatch.setattr(base_model, "_MAX_WRITING_BYTES", 0 if is_large else 1 << 31)
+    sample = {"input": np.array([5, 6, 7]), "label": np.array([-100, -100, 7]), "part": 0}
+    [scored] = predictions.predict_samples(tmp_path, saving.read_recipe(program), [[sample]], generations=1)
+    assert scored.total > 0 and bool(scored.prompt) != is_large

@@ -79,10 +79,10 @@ async def test_no_fault_reaches_a_contribution(job, install, caplog, tmp_path, f
 def test_auto_takes_the_cards_that_work_and_only_for_a_large_job(job, install, monkeypatch):
     install(FakeCard(), FakeCard("lost device"))
     with JobSandbox() as sandbox:
-        assert sandbox.open(job.ipfs, job.job.spec, WorkerOptions())[0].device == "cpu"
+        assert sandbox.open(job.ipfs, job.job.spec, WorkerOptions(device="auto"))[0].device == "cpu"
     monkeypatch.setattr(devices, "for_work", lambda requested, *_: requested)
     with JobSandbox() as sandbox:
-        model, _ = sandbox.open(job.ipfs, job.job.spec, WorkerOptions())
+        model, _ = sandbox.open(job.ipfs, job.job.spec, WorkerOptions(device="auto"))
         assert model.device == "cuda:0,cuda:1"
         assert has_cpu_bits(job, model) and model.device == "cuda:0"
 

@@ -149,7 +149,7 @@ class Blockwise:
         from hydra_node.allreduce.tensor import block_loops
 
         packed = np.empty(self.size(len(chunk)), np.uint8)
-        block_loops.pack_blocks(np.require(chunk, DTYPE, "CA"), self._top, packed)
+        block_loops.pack_blocks(np.require(chunk, DTYPE, ("C", "A")), self._top, packed)
         return packed.data
 
     def unpack(self, data: memoryview, out: Vector) -> None:
@@ -227,7 +227,7 @@ def quantize(vector: Vector, codec: Codec, key: int) -> Vector:
     """
     if isinstance(codec, Fp32):
         return vector
-    source, result = np.require(vector, DTYPE, "CA"), np.empty(len(vector), DTYPE)
+    source, result = np.require(vector, DTYPE, ("C", "A")), np.empty(len(vector), DTYPE)
     for part in _chunks(len(result)):
         codec.round(source[part], (key, part.start), result[part])
     return result

@@ -383,6 +383,7 @@ def _frozen_view(stream: mmap.mmap, offset: int, entry: FrozenTensor) -> Frozen:
     weight = CompactWeight.of_buffer(entry.encoding, stream, entry.shape, offset)
     if not weight.has_valid_scales():
         raise HydraError(f"the program's tensor {entry.name!r} has a scale that is NaN or too large", remedy=_REMEDY)
+    release(weight)  # the check has touched each of its pages
     return weight
 
 
