@@ -131,7 +131,7 @@ def test_dpo_follows_a_chat_job_and_reports_what_it_has_learned(tmp_path):
     pairs = assessment["pairs"]
     assert not pairs["follows_length"] and pairs["longer"]["value"] < 0.7
     assert {each["name"] for each in pairs["groups"]} == {"region=coast", "region=hills"}
-    for text in (exported.text, (tmp_path / "dpo/README.md").read_text()):
+    for text in (exported.message, (tmp_path / "dpo/README.md").read_text()):
         assert "always choosing the longer answer" in text and "tokens on average" in text
 
     test = save(tmp_path / "test.jsonl", polite_pairs(340)[300:])
